@@ -2,5 +2,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
-    maille_controller::read_bytes(input);
+    controller_model::manifest::read_bytes(input);
 });

@@ -17,12 +17,12 @@ pub use hot_restart::GatewayStartup;
 pub use join::JoinError;
 pub use ready::{NotReady, Registered, wait_until_ready};
 
-use crate::config::{Config, ProxyConfig, Redirection};
-use crate::telemetry::logging;
-use crate::telemetry::logging::LogLevel;
-use crate::util::net;
-use crate::util::net::FdStore;
 use anyhow::{Context, ensure};
+use proxy_core::config::{Config, ProxyConfig, Redirection};
+use proxy_core::telemetry::logging;
+use proxy_core::telemetry::logging::LogLevel;
+use proxy_core::util::net;
+use proxy_core::util::net::FdStore;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
 use std::net::SocketAddr;

@@ -1,15 +1,15 @@
 //! Fuzz targets for the proxy's own parsers. Each panics if a parser does, or breaks an invariant.
 
-use crate::config::HttpLimits;
-use crate::protocol::detect;
-use crate::protocol::h1_syntax::{
+use bytes::Bytes;
+use http::{HeaderMap, Method, Version};
+use proxy_core::config::HttpLimits;
+use proxy_wire::detect;
+use proxy_wire::h1_syntax::{
     BodyDecoder, BodyEncoder, Decoded, Framing, SectionReader, SyntaxError, encode_request,
     encode_response, parse_request, parse_response,
 };
-use crate::protocol::tcp::FirstLine;
-use crate::protocol::transport::PingScanner;
-use bytes::Bytes;
-use http::{HeaderMap, Method, Version};
+use proxy_wire::tcp::FirstLine;
+use proxy_wire::transport::PingScanner;
 use std::collections::VecDeque;
 
 /// A function that accepts any input.
@@ -40,7 +40,7 @@ fn http1_request(input: &[u8]) {
     let Ok(head) = parse_request(&section, &LIMITS) else {
         return;
     };
-    crate::model::matcher::RequestPath::parse(head.parts.uri.path());
+    proxy_rules::matcher::RequestPath::parse(head.parts.uri.path());
     let encoded = encode_request(head.parts.clone(), Some(0));
     let encoded = encoded.expect("a request that was parsed can be encoded");
     let reparsed = parse_request(&complete_head(&encoded.parts), &HttpLimits::default());
@@ -147,11 +147,11 @@ fn dns(input: &[u8]) {
         parsed.target();
     }
     let (query, response) = input.split_at(input.len() / 2);
-    crate::util::dns_client::is_response_to(query, response);
+    proxy_core::util::dns_client::is_response_to(query, response);
 }
 
 fn envoy_stats(input: &[u8]) {
-    crate::telemetry::metrics::parse_envoy_stats(&String::from_utf8_lossy(input));
+    proxy_core::telemetry::metrics::parse_envoy_stats(&String::from_utf8_lossy(input));
 }
 
 /// Checks that the trace context of a forwarded request is the one that the proxy intended.
@@ -160,7 +160,7 @@ fn trace_context(input: &[u8]) {
         return;
     };
     if let Ok(head) = parse_request(&section, &LIMITS) {
-        crate::telemetry::trace::check_round_trip(head.parts.headers);
+        proxy_core::telemetry::trace::check_round_trip(head.parts.headers);
     }
 }
 

@@ -2,10 +2,10 @@
 //! gRPC applications.
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
-use maille_proxy::FdStore;
 use maille_proxy::app::{self, GatewayStartup, Registered};
-use maille_proxy::config::{InvalidConfig, ProxyConfig};
-use maille_proxy::handover::{self, Detached, StartupGuard, TakeOver};
+use proxy_core::config::{InvalidConfig, ProxyConfig};
+use proxy_core::util::handover::{self, Detached, StartupGuard, TakeOver};
+use proxy_core::util::net::FdStore;
 use std::fmt::{self, Display};
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -74,7 +74,7 @@ enum Command {
     },
     /// Run the node daemon. The chart maille-node does this.
     #[command(hide = true)]
-    Node(maille_proxy::node::NodeArgs),
+    Node(proxy_node::NodeArgs),
     /// Validate a configuration and print it with defaults applied.
     ///
     /// If the configuration is invalid, prints all errors and exits with code 2.
@@ -158,7 +158,7 @@ fn main() -> ExitCode {
                 exit_code(app::run_agent(config, envoy_admin))
             })
         }
-        Command::Node(args) => exit_code(maille_proxy::node::run(&args)),
+        Command::Node(args) => exit_code(proxy_node::run(&args)),
         Command::CheckConfig(settings) => with_config(&settings, Ok, |config| {
             print(io::stdout(), config.to_yaml());
             ExitCode::SUCCESS

@@ -140,7 +140,6 @@ impl Service {
     forward! { fn is_of_any(path: &str) -> bool = Self::is_xds_path; }
 }
 
-#[cfg(feature = "testing")]
 mod testing {
     use tokio::sync::watch;
     use tonic::Status;

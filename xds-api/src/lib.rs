@@ -12,7 +12,6 @@ mod xds;
 
 pub mod ingress;
 
-#[cfg(feature = "testing")]
 pub mod testing;
 
 mod deprecated;

@@ -8,9 +8,9 @@ use super::error::{AttemptError, problem_type};
 use super::plan::CertificatePlan;
 use super::store::AcmeStore;
 use super::transport::Transport;
-use crate::model::Name;
-use crate::model::security::acme::{AcmeAccount, UpdateAcme, record_name};
-use crate::security::pki::P256Key;
+use controller_core::security::pki::P256Key;
+use controller_model::Name;
+use controller_model::security::acme::{AcmeAccount, UpdateAcme, record_name};
 
 /// Returns the stored account. Creates another if the settings have changed, or if the server has
 /// lost or deactivated it. Calls for one Gateway must not overlap.

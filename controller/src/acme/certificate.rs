@@ -7,8 +7,8 @@ use webpki::EndEntityCert;
 use super::error::AttemptError;
 use super::plan::CertificatePlan;
 use super::schedule::renewal_time;
-use crate::model::security::acme::{AcmeCertificate, SealedKey};
-use crate::security::pki::{self, P256Key};
+use controller_core::security::pki::{self, P256Key};
+use controller_model::security::acme::{AcmeCertificate, SealedKey};
 
 /// Several times the size of a chain of three RSA certificates. Every controller stores it.
 const MAX_CHAIN_BYTES: usize = 32 * 1024;
@@ -65,8 +65,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::model::kinds::SecretSpec;
-    use crate::model::testing::key_pair;
+    use controller_model::kinds::SecretSpec;
+    use controller_model::testing::key_pair;
 
     #[test]
     fn only_a_usable_certificate_is_accepted() {

@@ -10,7 +10,7 @@ use xds_api::maille::v1::Proxy;
 
 use super::error::AttemptError;
 use crate::fleet::ClientsBackend;
-use crate::model::kinds::gateway::acme::ACME_LEVEL;
+use controller_model::kinds::gateway::acme::ACME_LEVEL;
 
 /// The interval between two queries of all controllers, however many orders wait.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

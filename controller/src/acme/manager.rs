@@ -13,13 +13,13 @@ use super::gateways::GatewayProxies;
 use super::plan::{CertificatePlan, cleanup, plans};
 use super::renewal::{GatewayLocks, Renewal, RenewalContext};
 use super::store::AcmeStore;
-use crate::consensus::LeaderConsensus;
 use crate::fleet::ClientsBackend;
-use crate::identity::{KeySealer, now};
-use crate::model::Name;
-use crate::model::security::acme::UpdateAcme;
-use crate::util::supervise::Stage;
-use crate::util::telemetry::Metrics;
+use controller_core::consensus::LeaderConsensus;
+use controller_core::identity::{KeySealer, now};
+use controller_core::util::supervise::Stage;
+use controller_core::util::telemetry::Metrics;
+use controller_model::Name;
+use controller_model::security::acme::UpdateAcme;
 
 /// The shortest time between two scans of the Gateways, because the state can change much faster.
 const SCAN_INTERVAL: Duration = Duration::from_millis(250);

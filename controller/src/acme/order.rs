@@ -15,9 +15,9 @@ use super::gateways::GatewayProxies;
 use super::plan::CertificatePlan;
 use super::store::AcmeStore;
 use super::transport::Transport;
-use crate::identity::now;
-use crate::model::security::acme::{AcmeCertificate, AcmeChallenge, AcmeOrder};
-use crate::security::pki::P256Key;
+use controller_core::identity::now;
+use controller_core::security::pki::P256Key;
+use controller_model::security::acme::{AcmeCertificate, AcmeChallenge, AcmeOrder};
 
 /// The delays between two polls of an order, unless the server asks for longer ones.
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(3));

@@ -3,11 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::codec::sha256;
-use crate::model::gateway::resolve;
-use crate::model::kinds::gateway::acme::AcmeIssuer;
-use crate::model::security::acme::{AcmeRecord, UpdateAcme, record_name};
-use crate::model::{Mesh, Name, State};
+use controller_model::codec::sha256;
+use controller_model::gateway::resolve;
+use controller_model::kinds::gateway::acme::AcmeIssuer;
+use controller_model::security::acme::{AcmeRecord, UpdateAcme, record_name};
+use controller_model::{Mesh, Name, State};
 
 /// The limit on valid certificates without a listener. They are retained so that deleting and
 /// applying a Gateway costs no orders, which servers limit.
@@ -105,9 +105,9 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::model::testing::TestLog;
-    use crate::model::testing::acme::{LISTENERS, gateway, update};
-    use crate::model::{Command, Kind};
+    use controller_model::testing::TestLog;
+    use controller_model::testing::acme::{LISTENERS, gateway, update};
+    use controller_model::{Command, Kind};
 
     #[test]
     fn a_certificate_without_a_listener_stays_until_it_expires() {

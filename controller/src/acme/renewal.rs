@@ -16,9 +16,9 @@ use super::plan::CertificatePlan;
 use super::schedule::{next_attempt, record_failure};
 use super::store::AcmeStore;
 use super::transport::Transport;
-use crate::identity::now;
-use crate::model::security::acme::AcmeCertificate;
-use crate::xds::gateway_identity;
+use controller_core::identity::now;
+use controller_model::security::acme::AcmeCertificate;
+use controller_xds::gateway_identity;
 
 /// The orders of one Gateway that run at once. This stays below servers' limits on requests.
 const MAX_CONCURRENT_ORDERS: usize = 4;

@@ -2,7 +2,7 @@
 
 use super::error::AttemptError;
 use super::plan::CertificatePlan;
-use crate::model::security::acme::{AcmeFailure, AcmeRecord};
+use controller_model::security::acme::{AcmeFailure, AcmeRecord};
 
 /// A delay that grows with each failure in a row.
 struct RetryDelay {
@@ -104,7 +104,7 @@ pub(super) fn record_failure(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::security::acme::{AcmeCertificate, AcmeOrder};
+    use controller_model::security::acme::{AcmeCertificate, AcmeOrder};
 
     const NOW: i64 = 1_800_000_000;
     const DAY: i64 = 24 * 3600;

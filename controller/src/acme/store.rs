@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use super::error::AttemptError;
 use super::plan::CertificatePlan;
-use crate::consensus::LeaderConsensus;
-use crate::identity::KeySealer;
-use crate::model::codec::sha256;
-use crate::model::security::acme::{AcmeRecord, SealedKey, UpdateAcme};
-use crate::model::{Command, Name, Proposal, State};
-use crate::security::pki::P256Key;
+use controller_core::consensus::LeaderConsensus;
+use controller_core::identity::KeySealer;
+use controller_core::security::pki::P256Key;
+use controller_model::codec::sha256;
+use controller_model::security::acme::{AcmeRecord, SealedKey, UpdateAcme};
+use controller_model::{Command, Name, Proposal, State};
 
 /// The leader's access to the replicated state.
 #[derive(Debug)]

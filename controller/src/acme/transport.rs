@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 
 use super::error::problem_type;
 use super::plan::CertificatePlan;
-use crate::http_client::{Dialer, HttpClient, RequestError};
-use crate::identity::now;
+use controller_core::http_client::{Dialer, HttpClient, RequestError};
+use controller_core::identity::now;
 
 /// Some servers sign the certificate before they respond to the finalization.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -18,11 +18,11 @@ use xds_api::maille::v1::{
     self as api, AuthorityResponse, Certificate, IssuanceLogRequest, IssuanceRecord,
 };
 
-use crate::consensus::Consensus;
-use crate::identity::{Authority, CaState};
-use crate::model::{self, Root, RootPhase, State};
-use crate::security::pki;
-use crate::util::supervise::Stage;
+use controller_core::consensus::Consensus;
+use controller_core::identity::{Authority, CaState};
+use controller_core::security::pki;
+use controller_core::util::supervise::Stage;
+use controller_model::{self as model, Root, RootPhase, State};
 
 /// The number of records buffered for a slow reader.
 const RECORD_BUFFER: usize = 256;
@@ -181,10 +181,10 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::consensus::testing::FakeConsensus;
-    use crate::identity::now;
-    use crate::model::Command;
-    use crate::model::command::{Issue, IssueCertificate};
+    use controller_core::consensus::testing::FakeConsensus;
+    use controller_core::identity::now;
+    use controller_model::Command;
+    use controller_model::command::{Issue, IssueCertificate};
 
     /// Builds an issuance command, with times in seconds from now.
     fn certificate(issued: i64, expires: i64) -> Command {

@@ -14,7 +14,7 @@ use xds_api::maille::v1::{
 };
 
 use super::Principal;
-use crate::model::State;
+use controller_model::State;
 
 /// A snapshot file as a stream of chunks.
 pub(crate) type ChunkStream = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;

@@ -17,9 +17,9 @@ use xds_api::envoy::service::status::v3::{ClientStatusRequest, ClientStatusRespo
 use super::client_status::node_matcher::NodeMatchers;
 use super::{Authenticator, Principal, permissions};
 use crate::fleet::ClientsBackend;
-use crate::security::tls::Caller;
-use crate::util::supervise::Stage;
-use crate::xds::NodeFilter;
+use controller_core::security::tls::Caller;
+use controller_core::util::supervise::Stage;
+use controller_xds::NodeFilter;
 
 /// The request size limit. A request holds only node matchers.
 const MAX_REQUEST_BYTES: usize = 64 << 10;

@@ -15,9 +15,9 @@ use xds_api::node::LEVEL;
 
 use super::Principal;
 use super::backends::{ChunkStream, ClusterBackend};
-use crate::consensus::FinalizeError;
-use crate::model::State;
-use crate::raft::{Consistency, MemberStatus, MembershipError, Raft, read_snapshot_chunks};
+use controller_core::consensus::FinalizeError;
+use controller_model::State;
+use controller_raft::{Consistency, MemberStatus, MembershipError, Raft, read_snapshot_chunks};
 
 const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
 

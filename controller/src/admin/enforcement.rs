@@ -9,10 +9,10 @@ use xds_api::node::ENFORCEMENT_HEADER;
 
 use super::objects::documents::WritePlan;
 use super::{Principal, finalization, view};
-use crate::capabilities::{Bypass, BypassFinder, LimitedProxies, can_have_gaps, may_have_gaps};
 use crate::fleet::ClientsBackend;
-use crate::model::{AnyObject, Kind, Mesh, Name, ObjectKey, Rollout, State};
-use crate::xds::unresolved_targets;
+use controller_capabilities::{Bypass, BypassFinder, LimitedProxies, can_have_gaps, may_have_gaps};
+use controller_model::{AnyObject, Kind, Mesh, Name, ObjectKey, Rollout, State};
+use controller_xds::unresolved_targets;
 
 /// The limit on the gaps, on the faults and on the bypasses in one response.
 const MAX_LISTED: usize = 100;

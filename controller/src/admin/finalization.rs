@@ -11,7 +11,7 @@ use xds_api::maille::v1 as api;
 use xds_api::node::PROTECTION_LEVEL;
 
 use super::Principal;
-use crate::model::{Mesh, ObjectKey, State};
+use controller_model::{Mesh, ObjectKey, State};
 
 /// The limit on the changes in one response.
 const MAX_CHANGES: usize = 500;
@@ -25,8 +25,8 @@ const FINDERS: &[ChangeFinder] = &[
     requests::find,
     Mesh::reranked_policies,
     gateways::find,
-    crate::xds::widened_route_policies,
-    crate::xds::policies_of_refused_rules,
+    controller_xds::widened_route_policies,
+    controller_xds::policies_of_refused_rules,
 ];
 
 /// Lists the changes of the objects that the principal may view.

@@ -9,8 +9,8 @@ use xds_api::maille::v1::{HealthRequest, HealthResponse, StatusResponse};
 use super::backends::ClusterBackend;
 use super::objects::rollouts;
 use crate::fleet::ClientsBackend;
-use crate::identity::{Authority, CaState};
-use crate::model::{Kind, State};
+use controller_core::identity::{Authority, CaState};
+use controller_model::{Kind, State};
 
 /// `Health` hashes a mesh of at most this many objects and instances, which takes a millisecond.
 const MAX_HASHED_OBJECTS: u64 = 1_000;

@@ -14,10 +14,10 @@ use xds_api::maille::v1::admin_server::AdminServer;
 
 use super::local::LocalListener;
 use super::{AdminService, ClientStatusService};
-use crate::security::audit::Audited;
-use crate::security::tls;
-use crate::security::tls::AcceptLimits;
-use crate::util::supervise::Stage;
+use controller_core::security::audit::Audited;
+use controller_core::security::tls;
+use controller_core::security::tls::AcceptLimits;
+use controller_core::util::supervise::Stage;
 
 /// Sized for operators and their scripts.
 const ACCEPT_LIMITS: AcceptLimits = AcceptLimits {

@@ -15,8 +15,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 use tracing::warn;
 
-use crate::security::tls::Caller;
-use crate::util::supervise::Stage;
+use controller_core::security::tls::Caller;
+use controller_core::util::supervise::Stage;
 
 /// Accepted connections that wait for the server. Small, because the users are interactive.
 const ACCEPT_QUEUE: usize = 4;

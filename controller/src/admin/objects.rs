@@ -18,15 +18,14 @@ use tonic::{Status, async_trait};
 use xds_api::generated::maille::v1 as api;
 
 use super::{ObjectBackend, Principal, permissions, view};
-use crate::{
-    capabilities::{LimitedProxies, may_have_gaps},
-    consensus::{Consensus, ConsensusError, handover::OpenHandovers},
-    fleet::ClientsBackend,
-    identity::KeySealer,
-    jwks::prefetch_keys,
-    model::{ApplyResult, Command, Kind},
-    raft::{Consistency, Raft, StateRead},
-};
+use crate::fleet::ClientsBackend;
+use controller_capabilities::{LimitedProxies, may_have_gaps};
+use controller_core::consensus::handover::OpenHandovers;
+use controller_core::consensus::{Consensus, ConsensusError};
+use controller_core::identity::KeySealer;
+use controller_core::jwks::prefetch_keys;
+use controller_model::{ApplyResult, Command, Kind};
+use controller_raft::{Consistency, Raft, StateRead};
 use documents::WritePlan;
 
 /// A source of reads at a requested consistency level.

@@ -6,10 +6,10 @@ use tonic::Status;
 use xds_api::maille::v1 as api;
 
 use super::Principal;
-use crate::capabilities::export_warning;
-use crate::consensus::{Consensus, accepted};
-use crate::model::{Command, State};
 use crate::peering::{self, Acceptance, Invitation};
+use controller_capabilities::export_warning;
+use controller_core::consensus::{Consensus, accepted};
+use controller_model::{Command, State};
 
 #[derive(Debug, Clone)]
 pub(super) struct PeeringHandler {
@@ -75,7 +75,7 @@ impl PeeringHandler {
     /// Reads the state, and fails if not every controller supports peerings.
     async fn read(&self) -> Result<Arc<State>, Status> {
         let state = self.consensus.read().await?;
-        match state.too_new(crate::model::Kind::Peering, r#"{"spec":{}}"#) {
+        match state.too_new(controller_model::Kind::Peering, r#"{"spec":{}}"#) {
             Some((_, message)) => Err(Status::failed_precondition(format!("Peering: {message}"))),
             None => Ok(state),
         }

@@ -1,8 +1,8 @@
 //! The permission that each RPC requires, as a certificate role and as a Kubernetes RBAC rule.
 //! `docs/reference/permissions.md` documents the same table.
 
-use crate::model::Kind;
-use crate::security::peer_ca::Role;
+use controller_core::security::peer_ca::Role;
+use controller_model::Kind;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Permission {

@@ -13,13 +13,13 @@ use xds_api::spiffe::SpiffeId;
 
 use super::permissions::Permission;
 use super::permissions::VIEW_LOADS;
-use crate::identity::now;
-use crate::model::{ApplyResult, Command, ObjectKey, Proposal, State};
-use crate::security::peer_ca::{AccessRequest, AdminGrant, K8sRbac, K8sUser, Role};
-use crate::security::pki;
-use crate::security::pki::CertificateInfo;
-use crate::security::tls::Caller;
-use crate::traffic::Visibility;
+use controller_core::identity::now;
+use controller_core::security::peer_ca::{AccessRequest, AdminGrant, K8sRbac, K8sUser, Role};
+use controller_core::security::pki;
+use controller_core::security::pki::CertificateInfo;
+use controller_core::security::tls::Caller;
+use controller_core::traffic::Visibility;
+use controller_model::{ApplyResult, Command, ObjectKey, Proposal, State};
 
 /// The longest namespace name (RFC 1123).
 const MAX_NAMESPACE_LEN: usize = 63;

@@ -3,8 +3,8 @@
 use tonic::Status;
 use xds_api::maille::v1::{ProtectionsRequest, ProtectionsResponse};
 
-use crate::model::{Mesh, Name};
-use crate::xds::protection;
+use controller_model::{Mesh, Name};
+use controller_xds::protection;
 
 /// Workloads in one request. Bounds the work of a call; a client with more workloads calls again.
 const MAX_WORKLOADS: usize = 1_000;

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures_util::future::BoxFuture;
 use tokio::sync::Mutex;
 
-use crate::consensus::ConsensusError;
-use crate::model::State;
+use controller_core::consensus::ConsensusError;
+use controller_model::State;
 
 type ReadResult = Result<Arc<State>, ConsensusError>;
 

@@ -47,15 +47,15 @@ use super::{
     objects::{documents, validate},
     strict_ports, view,
 };
-use crate::consensus::Consensus;
 use crate::fleet::{ClientsBackend, TrafficBackend};
-use crate::identity::{Authority, KeySealer, ServerTls};
-use crate::model::kinds::fields::metadata::DEFAULT_NAMESPACE;
-use crate::model::{Kind, Name, ObjectKey};
 use crate::peering::TrustInquiry;
-use crate::security::peer_ca::Role;
-use crate::traffic::inventory;
-use crate::util::supervise::Stage;
+use controller_core::consensus::Consensus;
+use controller_core::identity::{Authority, KeySealer, ServerTls};
+use controller_core::security::peer_ca::Role;
+use controller_core::traffic::inventory;
+use controller_core::util::supervise::Stage;
+use controller_model::kinds::fields::metadata::DEFAULT_NAMESPACE;
+use controller_model::{Kind, Name, ObjectKey};
 
 /// The request size limit. Fits a whole mesh in one file, and is still harmless.
 const MAX_REQUEST_BYTES: usize = 32 << 20;

@@ -3,9 +3,9 @@
 use tonic::Status;
 use xds_api::maille::v1::{NamedPort, StrictPort, StrictPortsRequest, StrictPortsResponse};
 
-use crate::model::kinds::MtlsMode;
-use crate::model::{Mesh, Name};
-use crate::xds::mtls_at;
+use controller_model::kinds::MtlsMode;
+use controller_model::{Mesh, Name};
+use controller_xds::mtls_at;
 
 /// Ports in one request. Bounds the work of a call; a client with more ports calls again.
 const MAX_PORTS: usize = 1_000;
@@ -70,8 +70,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::model::Command;
-    use crate::model::testing::{TestLog, instance};
+    use controller_model::Command;
+    use controller_model::testing::{TestLog, instance};
 
     fn port(name: &str, port: u32) -> NamedPort {
         NamedPort {

@@ -14,10 +14,10 @@ use xds_api::maille::v1::{TapRequest, TapResponse};
 use super::permissions::TAP;
 use super::{Authenticator, Principal};
 use crate::fleet::TrafficBackend;
-use crate::security::tls::Caller;
-use crate::traffic::validate_tap;
-use crate::util::rate_limit::{Rate, RateLimiter, TokenBucket};
-use crate::util::supervise::Stage;
+use controller_core::security::tls::Caller;
+use controller_core::traffic::validate_tap;
+use controller_core::util::rate_limit::{Rate, RateLimiter, TokenBucket};
+use controller_core::util::supervise::Stage;
 
 /// A forgotten tap must not slow its proxies forever.
 const MAX_DURATION: Duration = Duration::from_secs(3_600);

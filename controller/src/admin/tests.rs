@@ -22,17 +22,19 @@ use xds_api::maille::v1::create_token_request::Purpose;
 use xds_api::maille::v1::*;
 
 use super::*;
-use crate::consensus::Consensus;
-use crate::consensus::testing::FakeConsensus;
 use crate::fleet::{ClientsBackend, NamespaceFilter, TrafficBackend};
-use crate::identity::{Authority, AuthoritySettings, CaState, CertifyInput, Keyring, ServerTls};
-use crate::model::{Command, State};
-use crate::security::peer_ca::{K8sRbac, Kek};
-use crate::security::pki::{CertificateInfo, P256Key, Validity};
-use crate::security::tls::Caller;
-use crate::traffic::Visibility;
-use crate::util::supervise::Supervisor;
-use crate::xds::NodeFilter;
+use controller_core::consensus::Consensus;
+use controller_core::consensus::testing::FakeConsensus;
+use controller_core::identity::{
+    Authority, AuthoritySettings, CaState, CertifyInput, Keyring, ServerTls,
+};
+use controller_core::security::peer_ca::{K8sRbac, Kek};
+use controller_core::security::pki::{CertificateInfo, P256Key, Validity};
+use controller_core::security::tls::Caller;
+use controller_core::traffic::Visibility;
+use controller_core::util::supervise::Supervisor;
+use controller_model::{Command, State};
+use controller_xds::NodeFilter;
 use futures_util::stream::BoxStream;
 use xds_api::maille::v1::{TapRequest, TapResponse, TrafficRequest, TrafficResponse};
 

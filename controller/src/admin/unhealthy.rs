@@ -11,10 +11,10 @@ use tokio::sync::watch;
 use tonic::Status;
 use xds_api::maille::v1::UnhealthyServicesResponse;
 
-use crate::model::peering::{import_name, imported_name};
-use crate::model::{Health, Kind, Mesh, MeshChange, Name, ObjectKey, State, in_namespace};
-use crate::util::supervise::Stage;
-use crate::xds::fails_over;
+use controller_core::util::supervise::Stage;
+use controller_model::peering::{import_name, imported_name};
+use controller_model::{Health, Kind, Mesh, MeshChange, Name, ObjectKey, State, in_namespace};
+use controller_xds::fails_over;
 
 /// Changes within this interval are indexed together. A query indexes the remainder itself.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);

@@ -20,8 +20,8 @@ use tonic::Status;
 use xds_api::generated::maille::v1 as api;
 
 use super::objects::documents::{parse_kinds, qualify};
-use crate::capabilities::{Audience, LimitedProxies, join_messages};
-use crate::model::{
+use controller_capabilities::{Audience, LimitedProxies, join_messages};
+use controller_model::{
     AnyObject, Health, Kind, Mesh, MeshMode, Name, ObjectKey, ServiceEndpoint,
     gateway::Resolver,
     kinds::{
@@ -31,7 +31,7 @@ use crate::model::{
     mesh::{ObjectEntry, StoredObject},
     references::{self, conditions::Condition},
 };
-use crate::xds;
+use controller_xds as xds;
 
 pub(super) use explain::explain;
 pub(super) use faults::object_faults;

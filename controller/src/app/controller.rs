@@ -1,8 +1,8 @@
 //! A controller's lifecycle: starts ports, storage, Raft, the CA and services, and stops them in
 //! reverse.
 
-use crate::k8s::NamespaceCache;
-use crate::k8s::start_import_reconciler;
+use controller_k8s::NamespaceCache;
+use controller_k8s::start_import_reconciler;
 use std::sync::Arc;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -18,21 +18,21 @@ use super::start::ports::Ports;
 use super::start::{hardening, mesh_port, secrets, webhook};
 use super::{AppError, RaftOptions, signals};
 use crate::acme::AcmeManager;
-use crate::config::Config;
 use crate::fleet::{self, LocalClients};
-use crate::identity::{IdentityService, ServerTls};
-use crate::jwks::KeyRefresher;
-use crate::k8s;
-use crate::k8s::ResourcePolicies;
 use crate::peering::{LinkManager, LinkService};
-use crate::security::audit::Audit;
-use crate::security::peer_ca::ClusterSecrets;
-use crate::util::health;
-use crate::util::health::Readiness;
-use crate::util::supervise::Supervisor;
-use crate::util::telemetry;
-use crate::util::telemetry::Metrics;
-use crate::xds::{GatewayKeyService, KeyRefreshService, ShareService, TrafficReportService};
+use controller_core::config::Config;
+use controller_core::identity::{IdentityService, ServerTls};
+use controller_core::jwks::KeyRefresher;
+use controller_core::security::audit::Audit;
+use controller_core::security::peer_ca::ClusterSecrets;
+use controller_core::util::health;
+use controller_core::util::health::Readiness;
+use controller_core::util::supervise::Supervisor;
+use controller_core::util::telemetry;
+use controller_core::util::telemetry::Metrics;
+use controller_k8s as k8s;
+use controller_k8s::ResourcePolicies;
+use controller_xds::{GatewayKeyService, KeyRefreshService, ShareService, TrafficReportService};
 
 /// Runs a controller until it receives a stop signal.
 pub(super) fn run(config: Config, options: RaftOptions) -> Result<(), AppError> {

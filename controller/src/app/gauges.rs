@@ -8,12 +8,12 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
-use crate::identity::{Authority, CaState, now};
-use crate::model::gateway::resolve;
-use crate::model::{Kind, Mesh};
-use crate::raft::Raft;
-use crate::security::pki;
-use crate::xds::XdsServer;
+use controller_core::identity::{Authority, CaState, now};
+use controller_core::security::pki;
+use controller_model::gateway::resolve;
+use controller_model::{Kind, Mesh};
+use controller_raft::Raft;
+use controller_xds::XdsServer;
 
 #[derive(Debug)]
 pub(super) struct StateGauges(pub(super) Raft);

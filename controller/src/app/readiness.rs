@@ -3,11 +3,11 @@
 
 use tokio::sync::watch;
 
-use crate::consensus::wait_throttled;
-use crate::identity::{Authority, CaState};
-use crate::raft::{Phase, Raft};
-use crate::util::health::Readiness;
-use crate::util::supervise::Stage;
+use controller_core::consensus::wait_throttled;
+use controller_core::identity::{Authority, CaState};
+use controller_core::util::health::Readiness;
+use controller_core::util::supervise::Stage;
+use controller_raft::{Phase, Raft};
 
 pub(super) fn watch(
     stage: &Stage,

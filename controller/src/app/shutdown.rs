@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use crate::config::Config;
-use crate::k8s::{Client, ControllerStatefulSet, DesiredReplicas};
-use crate::raft::Raft;
+use controller_core::config::Config;
+use controller_k8s::{Client, ControllerStatefulSet, DesiredReplicas};
+use controller_raft::Raft;
 
 /// How long a restarting controller waits for departing ones, which may need its vote to leave.
 const SCALE_DOWN_TIMEOUT: Duration = Duration::from_secs(10);

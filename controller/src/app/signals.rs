@@ -4,7 +4,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::info;
 
 use super::AppError;
-use crate::util::supervise::Supervisor;
+use controller_core::util::supervise::Supervisor;
 
 /// The handlers of SIGTERM and SIGINT. A signal sent to a container's PID 1 before they are
 /// installed is lost.

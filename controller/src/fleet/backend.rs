@@ -11,8 +11,8 @@ use xds_api::maille::v1::{
     AwaitLiveResponse, LoadsRequest, LoadsResponse, Preview, ProxiesResponse,
 };
 
-use crate::model::{Command, State};
-use crate::xds::NodeFilter;
+use controller_model::{Command, State};
+use controller_xds::NodeFilter;
 
 /// A predicate for the namespaces that the caller may view.
 pub(crate) type NamespaceFilter = Box<dyn Fn(&str) -> bool + Send + Sync>;

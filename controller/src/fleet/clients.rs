@@ -1,6 +1,6 @@
 //! xDS clients of all controllers, for the admin API.
 
-use crate::model::Name;
+use controller_model::Name;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +17,11 @@ use xds_api::maille::v1::{
 use super::{
     ClientsBackend, LocalClients, NamespaceFilter, convergence, loads, peer_queries, preview,
 };
-use crate::identity::{TrustProgress, now};
-use crate::k8s::AckSource;
-use crate::model::{Command, State};
-use crate::raft::{Raft, StateRead};
-use crate::xds::{NodeFilter, ResourceHashes};
+use controller_core::identity::{TrustProgress, now};
+use controller_k8s::AckSource;
+use controller_model::{Command, State};
+use controller_raft::{Raft, StateRead};
+use controller_xds::{NodeFilter, ResourceHashes};
 
 /// How long the xDS server may take to catch up with a state. It publishes every 10 ms.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);

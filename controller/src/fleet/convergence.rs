@@ -7,8 +7,8 @@ use std::sync::Arc;
 use xds_api::maille::v1::{AwaitLiveResponse, Proxy};
 use xds_api::node::{ENVOY_AGENT, GRPC_AGENTS, NATIVE_AGENT};
 
-use crate::identity::controller_identity;
-use crate::model::{Health, Instance, InstanceEntry, Mesh, MeshMode, Name, State};
+use controller_core::identity::controller_identity;
+use controller_model::{Health, Instance, InstanceEntry, Mesh, MeshMode, Name, State};
 
 /// The limit on lagging clients listed in a response.
 const MAX_LISTED: usize = 100;
@@ -197,9 +197,9 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::model::command::{Issue, IssueCertificate, SetTrust};
-    use crate::model::testing::{TestLog, instance};
-    use crate::model::{Command, IssuanceRecord, K8sSource, Observe, Root};
+    use controller_model::command::{Issue, IssueCertificate, SetTrust};
+    use controller_model::testing::{TestLog, instance};
+    use controller_model::{Command, IssuanceRecord, K8sSource, Observe, Root};
     use prost::Message;
 
     fn stream(node: &str, clean_through: u64, nack: &str) -> Proxy {

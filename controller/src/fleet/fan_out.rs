@@ -10,7 +10,7 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use tonic::Status;
 
-use crate::raft::{PeerLink, Raft};
+use controller_raft::{PeerLink, Raft};
 
 /// The interval at which new members' streams are opened, and failed ones are opened again.
 const REOPEN_INTERVAL: Duration = Duration::from_secs(1);

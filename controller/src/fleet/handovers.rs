@@ -1,4 +1,4 @@
-//! Ends [handovers](crate::model::policies::handover) on the leader, once no client can send by the
+//! Ends [handovers](controller_model::policies::handover) on the leader, once no client can send by the
 //! configuration from before their change.
 
 use std::collections::BTreeMap;
@@ -9,13 +9,13 @@ use tracing::{debug, info, warn};
 use xds_api::maille::v1::Proxy;
 
 use super::{ClusterClients, convergence};
-use crate::consensus::handover::commit;
-use crate::consensus::{Consensus, wait_throttled};
-use crate::identity::now;
-use crate::k8s::AckSource;
-use crate::model::policies::handover::Handover;
-use crate::model::{Mesh, Name, Rollout, State, in_namespace};
-use crate::util::supervise::Stage;
+use controller_core::consensus::handover::commit;
+use controller_core::consensus::{Consensus, wait_throttled};
+use controller_core::identity::now;
+use controller_core::util::supervise::Stage;
+use controller_k8s::AckSource;
+use controller_model::policies::handover::Handover;
+use controller_model::{Mesh, Name, Rollout, State, in_namespace};
 
 /// Each poll queries every controller for its clients.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -160,10 +160,10 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::model::command::{Issue, IssueCertificate, StageObjects};
-    use crate::model::policies::handover::{Assignment, WorkloadPort};
-    use crate::model::testing::{TestLog, puts};
-    use crate::model::{Command, IssuanceRecord};
+    use controller_model::command::{Issue, IssueCertificate, StageObjects};
+    use controller_model::policies::handover::{Assignment, WorkloadPort};
+    use controller_model::testing::{TestLog, puts};
+    use controller_model::{Command, IssuanceRecord};
 
     const START: i64 = 1_800_000_000;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::raft::Raft;
-use crate::util::supervise::Stage;
+use controller_core::util::supervise::Stage;
+use controller_raft::Raft;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An election takes about a second, and a restart of the peers a few more.

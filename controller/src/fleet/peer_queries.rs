@@ -14,11 +14,11 @@ use xds_api::maille::v1::{
 };
 
 use super::fan_out::{self, PeerResult};
-use crate::model::Command;
-use crate::raft::{PeerLink, PeerQueryHandler, PeerTapStream, Raft};
-use crate::traffic::{Traffic, Visibility};
-use crate::util::health::Readiness;
-use crate::xds::{LoadReportService, XdsServer};
+use controller_core::traffic::{Traffic, Visibility};
+use controller_core::util::health::Readiness;
+use controller_model::Command;
+use controller_raft::{PeerLink, PeerQueryHandler, PeerTapStream, Raft};
+use controller_xds::{LoadReportService, XdsServer};
 
 /// Timeout for listing a peer's clients.
 const CLIENTS_TIMEOUT: Duration = Duration::from_secs(1);

@@ -8,9 +8,9 @@ use tokio::time::{MissedTickBehavior, interval};
 use tracing::info;
 
 use super::peer_queries;
-use crate::raft::Raft;
-use crate::util::supervise::Stage;
-use crate::xds::XdsServer;
+use controller_core::util::supervise::Stage;
+use controller_raft::Raft;
+use controller_xds::XdsServer;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How far above the mean a controller may be. A smaller difference is random variation.

@@ -18,15 +18,15 @@ use xds_api::maille::v1::{
 
 use super::fan_out::{self, PeerResult};
 use super::{LocalClients, peer_queries};
-use crate::model::Command;
-use crate::raft::PeerTapStream;
-use crate::raft::testing::{TEST_TIMEOUT, TestCluster, other_than, rebind};
-use crate::raft::{PeerLink, PeerQueryHandler};
-use crate::traffic::Traffic;
-use crate::util::health::Readiness;
-use crate::util::supervise::Supervisor;
-use crate::util::telemetry::Metrics;
-use crate::xds::{LoadReportService, XdsServer};
+use controller_core::traffic::Traffic;
+use controller_core::util::health::Readiness;
+use controller_core::util::supervise::Supervisor;
+use controller_core::util::telemetry::Metrics;
+use controller_model::Command;
+use controller_raft::PeerTapStream;
+use controller_raft::testing::{TEST_TIMEOUT, TestCluster, other_than, rebind};
+use controller_raft::{PeerLink, PeerQueryHandler};
+use controller_xds::{LoadReportService, XdsServer};
 
 /// A stream count, and whether the controller accepts clients.
 #[derive(Debug)]

@@ -13,9 +13,9 @@ use xds_api::maille::v1::{
 };
 
 use super::{ClusterClients, fan_out};
-use crate::identity::now;
-use crate::raft::PeerLink;
-use crate::traffic::{TrafficTotals, Visibility, validate_request};
+use controller_core::identity::now;
+use controller_core::traffic::{TrafficTotals, Visibility, validate_request};
+use controller_raft::PeerLink;
 
 /// Timeout for a peer's part of a query. The longest window of a large mesh takes under a second.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);

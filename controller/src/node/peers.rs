@@ -8,8 +8,8 @@ use tokio::time::Instant;
 use xds_api::enrolment::{MODE_LABEL, STEP_LABEL};
 use xds_api::maille::v1::Enrolment;
 
-use crate::k8s::AckSource;
-use crate::model::{Instance, Mesh, Name, in_namespace};
+use controller_k8s::AckSource;
+use controller_model::{Instance, Mesh, Name, in_namespace};
 
 /// The time in which the other nodes apply their pods' steps.
 const MIN_WAIT: Duration = Duration::from_secs(2);

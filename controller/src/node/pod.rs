@@ -15,11 +15,11 @@ use xds_api::maille::v1::{Enrolment, NodePod, NodePodStatus};
 use super::ladder::{self, Move};
 use super::peers::Wait;
 use super::service::NodeService;
-use crate::admission::{InjectionContext, NodePlan};
-use crate::identity::{ServiceAccount, now};
-use crate::k8s::PodObject;
-use crate::model::kinds::mesh_settings::VipRange;
-use crate::model::{Name, State};
+use controller_admission::{InjectionContext, NodePlan};
+use controller_core::identity::{ServiceAccount, now};
+use controller_k8s::PodObject;
+use controller_model::kinds::mesh_settings::VipRange;
+use controller_model::{Name, State};
 
 /// An event's note has at most 1,024 bytes.
 const MAX_ERROR_BYTES: usize = 1_000;

@@ -13,12 +13,12 @@ use xds_api::maille::v1::{NodeAssignment, NodeReport};
 
 use super::peers::Acks;
 use super::session::Session;
-use crate::admission::Injector;
-use crate::identity::{KeySealer, TokenReviewError, TokenReviewer};
-use crate::k8s::{AckSource, K8sTokenReviewer, NamespaceCache, NodeApi};
-use crate::model::State;
-use crate::security::tls::DrainHandle;
-use crate::util::supervise::Stage;
+use controller_admission::Injector;
+use controller_core::identity::{KeySealer, TokenReviewError, TokenReviewer};
+use controller_core::security::tls::DrainHandle;
+use controller_core::util::supervise::Stage;
+use controller_k8s::{AckSource, K8sTokenReviewer, NamespaceCache, NodeApi};
+use controller_model::State;
 
 /// Older controllers accept no grants, and give a pod on standby no identity.
 const NODE_LEVEL: u32 = 3;

@@ -13,9 +13,9 @@ use xds_api::maille::v1::{NodeAssignment, NodeReport};
 
 use super::pod::{Pass, TrackedPod};
 use super::service::NodeService;
-use crate::k8s::NodePods;
-use crate::model::State;
-use crate::security::pki;
+use controller_core::security::pki;
+use controller_k8s::NodePods;
+use controller_model::State;
 
 /// The interval between passes while a pod waits for its peers.
 const WAIT_INTERVAL: Duration = Duration::from_millis(200);

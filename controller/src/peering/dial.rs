@@ -14,9 +14,9 @@ use tonic::transport::{Channel, Endpoint};
 use xds_api::maille::v1::peering_link_client::PeeringLinkClient;
 use xds_api::peering::CONTROLLER_SERVER_NAME;
 
-use crate::identity::{ServerTrust, controller_identity};
-use crate::model::kinds::PeeringSpec;
-use crate::security::tls::{self, ALPN_H2, Connector, RotatingCertificate};
+use controller_core::identity::{ServerTrust, controller_identity};
+use controller_core::security::tls::{self, ALPN_H2, Connector, RotatingCertificate};
+use controller_model::kinds::PeeringSpec;
 
 /// The time for a call after its connection, which includes a write or a linearizable read.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use xds_api::maille::v1::{ExportUpdate, ExportedEndpoint, ExportedService, PeeringTrust};
 
 use super::batches;
-use crate::model::kinds::gateway::listener::Listener;
-use crate::model::kinds::peering::PEERING_PROTOCOL;
-use crate::model::peering::PeeredMesh;
-use crate::model::{Health, Mesh, MeshMode, Name, ServiceEndpoint, in_namespace};
-use crate::security::pki::fingerprint;
-use crate::xds::{self, Invalidation, InvalidationKey};
+use controller_core::security::pki::fingerprint;
+use controller_model::kinds::gateway::listener::Listener;
+use controller_model::kinds::peering::PEERING_PROTOCOL;
+use controller_model::peering::PeeredMesh;
+use controller_model::{Health, Mesh, MeshMode, Name, ServiceEndpoint, in_namespace};
+use controller_xds::{self as xds, Invalidation, InvalidationKey};
 
 /// What one stream has been sent.
 #[derive(Debug, Default)]

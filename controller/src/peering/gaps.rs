@@ -10,9 +10,9 @@ use xds_api::maille::v1::{ReceivedTrustResponse, Revoked, TrustGap};
 use super::dial::{DialErrors, one_line};
 use super::importer::is_workload_of;
 use super::receipt::{ProxyAcks, received_roots};
-use crate::model::Mesh;
-use crate::model::peering::PeeredMesh;
-use crate::xds::revoked_peers;
+use controller_model::Mesh;
+use controller_model::peering::PeeredMesh;
+use controller_xds::revoked_peers;
 
 /// The proxies that a message names.
 const MAX_LISTED: usize = 5;

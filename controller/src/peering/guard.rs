@@ -11,8 +11,8 @@ use tonic::{Status, body::Body};
 use tower_service::Service;
 use xds_api::maille::v1::peering_link_server::SERVICE_NAME;
 
-use crate::identity::controller_identity;
-use crate::security::tls::Caller;
+use controller_core::identity::controller_identity;
+use controller_core::security::tls::Caller;
 
 /// A service that rejects the other RPCs of foreign controllers.
 #[derive(Debug, Clone)]

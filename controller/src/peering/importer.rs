@@ -14,10 +14,10 @@ use xds_api::spiffe::SpiffeId;
 
 use super::batches;
 use super::dial::one_line;
-use crate::model::kinds::{PeeringSpec, StringFormat};
-use crate::model::peering::{PeeredMesh, UpdateLink};
-use crate::model::{Mesh, Name};
-use crate::security::pki;
+use controller_core::security::pki;
+use controller_model::kinds::{PeeringSpec, StringFormat};
+use controller_model::peering::{PeeredMesh, UpdateLink};
+use controller_model::{Mesh, Name};
 
 const MAX_SERVICES: usize = 10_000;
 /// The limit for all Services of one Peering, in which an endpoint counts once for each port.

@@ -11,12 +11,12 @@ use xds_api::maille::v1::{PeerTrustResponse, PeerTrustStatus, ReceivedTrustReque
 
 use super::receipt::ProxyAcks;
 use super::{dial, gaps};
-use crate::consensus::Consensus;
 use crate::fleet::{ClientsBackend, certificate_holders};
-use crate::identity::{ServerTls, now};
-use crate::model::Mesh;
-use crate::model::peering::PeeredMesh;
-use crate::xds::NodeFilter;
+use controller_core::consensus::Consensus;
+use controller_core::identity::{ServerTls, now};
+use controller_model::Mesh;
+use controller_model::peering::PeeredMesh;
+use controller_xds::NodeFilter;
 
 /// The backend of the admin API's `PeerTrust`.
 #[derive(Debug, Clone)]

@@ -13,14 +13,14 @@ use xds_api::maille::v1::{
 use xds_api::runtime::pem;
 
 use super::dial;
-use crate::identity::{TokenSpec, new_token, now};
-use crate::manifest;
-use crate::model::command::{PutObject, UseToken, WriteObjects};
-use crate::model::kinds::{Metadata, Object, PeeringSpec};
-use crate::model::mesh::cluster_name;
-use crate::model::peering::RedeemInvitation;
-use crate::model::{AnyObject, Command, Kind, ObjectKey, State, TokenPurpose, TokenRecord};
-use crate::security::tls::RotatingCertificate;
+use controller_core::identity::{TokenSpec, new_token, now};
+use controller_core::security::tls::RotatingCertificate;
+use controller_model::command::{PutObject, UseToken, WriteObjects};
+use controller_model::kinds::{Metadata, Object, PeeringSpec};
+use controller_model::manifest;
+use controller_model::mesh::cluster_name;
+use controller_model::peering::RedeemInvitation;
+use controller_model::{AnyObject, Command, Kind, ObjectKey, State, TokenPurpose, TokenRecord};
 
 const PREFIX: &str = "maille-peering1.";
 /// Far above the size of an invitation with two RSA roots.
@@ -268,7 +268,7 @@ fn creation(state: &State, peering: &Object<PeeringSpec>) -> Result<WriteObjects
     let mesh = state
         .mesh()
         .with_object(AnyObject::Peering(peering.clone().into()));
-    let problems = crate::model::references::check(&mesh, &mesh, std::slice::from_ref(&key));
+    let problems = controller_model::references::check(&mesh, &mesh, std::slice::from_ref(&key));
     if let Some(problem) = problems.into_iter().next() {
         return Err(Status::failed_precondition(problem.message));
     }

@@ -13,11 +13,11 @@ use xds_api::maille::v1::WatchExportsRequest;
 use super::importer::Importer;
 use super::receipt::{ProxyAcks, received_roots};
 use super::{HEARTBEAT_INTERVAL, dial};
-use crate::consensus::{LeaderConsensus, accepted};
 use crate::fleet::ClientsBackend;
-use crate::identity::{ServerTls, now};
-use crate::model::peering::{LinkStatus, PeeredMesh, UpdateLink};
-use crate::model::{Command, Proposal, State};
+use controller_core::consensus::{LeaderConsensus, accepted};
+use controller_core::identity::{ServerTls, now};
+use controller_model::peering::{LinkStatus, PeeredMesh, UpdateLink};
+use controller_model::{Command, Proposal, State};
 
 /// A stream is dead after three missed heartbeats.
 const IDLE_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);

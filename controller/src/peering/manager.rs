@@ -8,11 +8,11 @@ use tokio_util::sync::DropGuard;
 
 use super::dial::root_store;
 use super::link::{Link, LinkContext};
-use crate::consensus::{LeaderConsensus, wait_throttled};
 use crate::fleet::ClientsBackend;
-use crate::identity::{ServerTls, controller_identity};
-use crate::model::{Mesh, State};
-use crate::util::supervise::Stage;
+use controller_core::consensus::{LeaderConsensus, wait_throttled};
+use controller_core::identity::{ServerTls, controller_identity};
+use controller_core::util::supervise::Stage;
+use controller_model::{Mesh, State};
 
 /// The supervisor of the links.
 #[derive(Debug)]

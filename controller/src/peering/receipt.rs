@@ -8,10 +8,10 @@ use parking_lot::Mutex;
 use xds_api::maille::v1::{Proxy, ReceivedTrustResponse};
 
 use crate::fleet::certificate_holders;
-use crate::identity::now;
-use crate::model::peering::{PeeredMesh, PeeringLink};
-use crate::model::{Mesh, State};
-use crate::security::pki::fingerprint;
+use controller_core::identity::now;
+use controller_core::security::pki::fingerprint;
+use controller_model::peering::{PeeredMesh, PeeringLink};
+use controller_model::{Mesh, State};
 
 /// The nodes of this mesh's proxies, by whether they have a mesh index.
 #[derive(Debug, Default)]

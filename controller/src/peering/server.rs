@@ -18,14 +18,14 @@ use super::exporter::Exporter;
 use super::guard::controller_domain;
 use super::receipt::{LinkIndices, ProxyAcks, receipt};
 use super::{HEARTBEAT_INTERVAL, invitation};
-use crate::consensus::{Consensus, accepted};
 use crate::fleet::ClientsBackend;
-use crate::identity::now;
-use crate::model::peering::PeeredMesh;
-use crate::model::{Mesh, Proposal};
-use crate::security::pki::CertificateInfo;
-use crate::security::tls::Caller;
-use crate::util::supervise::Stage;
+use controller_core::consensus::{Consensus, accepted};
+use controller_core::identity::now;
+use controller_core::security::pki::CertificateInfo;
+use controller_core::security::tls::Caller;
+use controller_core::util::supervise::Stage;
+use controller_model::peering::PeeredMesh;
+use controller_model::{Mesh, Proposal};
 
 /// A peered mesh keeps one stream, and opens a few more while it reconnects.
 const MAX_STREAMS: usize = 256;

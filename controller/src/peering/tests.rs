@@ -17,12 +17,12 @@ use super::exporter::Exporter;
 use super::importer::Importer;
 use super::receipt::{LinkIndices, ProxyAcks, received_roots};
 use super::{ForeignGuard, gaps};
-use crate::model::peering::{PeeringLink, UpdateLink};
-use crate::model::testing::peering::{export, peered_log, peering, remote, update_link};
-use crate::model::testing::{TestLog, instance, service};
-use crate::model::{Command, Kind, Revocation};
-use crate::security::pki;
-use crate::security::tls::Caller;
+use controller_core::security::pki;
+use controller_core::security::tls::Caller;
+use controller_model::peering::{PeeringLink, UpdateLink};
+use controller_model::testing::peering::{export, peered_log, peering, remote, update_link};
+use controller_model::testing::{TestLog, instance, service};
+use controller_model::{Command, Kind, Revocation};
 
 fn importer(log: &TestLog) -> Importer {
     let mesh = log.state.mesh();
@@ -208,7 +208,7 @@ fn a_receipt_shows_what_the_other_mesh_lacks() {
     let peered = mesh.peered_mesh("east").unwrap();
     let check = |edit: fn(&mut ReceivedTrustResponse), expected: &[(GapKind, bool)]| {
         let mut receipt = ReceivedTrustResponse {
-            revoked: Some(crate::xds::revoked_peers(mesh)),
+            revoked: Some(controller_xds::revoked_peers(mesh)),
             is_connected: true,
             ..ReceivedTrustResponse::default()
         };
@@ -308,9 +308,9 @@ async fn a_foreign_controller_reaches_only_the_peering_service() {
         ("east", "/maille.v1.Identity/Certify", false),
         ("west", "/maille.v1.Identity/Certify", true),
     ] {
-        let pem = crate::model::testing::peering::root();
+        let pem = controller_model::testing::peering::root();
         let mut leaf = pki::parse(&pki::parse_pem(pem.as_bytes()).unwrap()[0]).unwrap();
-        leaf.uris = vec![crate::identity::controller_identity(domain)];
+        leaf.uris = vec![controller_core::identity::controller_identity(domain)];
         let caller = Caller {
             leaf: Some(leaf.into()),
             ..Caller::local(0)

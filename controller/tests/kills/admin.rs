@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use maille_controller::SERVER_NAME;
-use maille_controller::{ALPN_H2, Connector, VERSIONS, provider};
+use controller_core::security::peer_ca::SERVER_NAME;
+use controller_core::security::tls::{ALPN_H2, Connector, VERSIONS, provider};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use maille_controller::{AdminCertificateSpec, AdminGrant, init};
+use controller_core::security::peer_ca::{AdminCertificateSpec, AdminGrant, init};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};

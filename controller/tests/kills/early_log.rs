@@ -4,10 +4,8 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use maille_controller::store::StoreError;
-use maille_controller::store::log::{
-    Completion, Entry, LogEngine, LogState, Position, SegmentLog, Vote,
-};
+use controller_store::StoreError;
+use controller_store::log::{Completion, Entry, LogEngine, LogState, Position, SegmentLog, Vote};
 
 use crate::stall::Stall;
 

@@ -7,10 +7,10 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use controller_raft::{OpenLog, Timing};
+use controller_store::file_system::{Disk, FileSystem};
+use controller_store::log::{LogEngine, LogOptions, SegmentLog};
 use maille_controller::app::{self, RaftOptions};
-use maille_controller::store::file_system::{Disk, FileSystem};
-use maille_controller::store::log::{LogEngine, LogOptions, SegmentLog};
-use maille_controller::{OpenLog, Timing};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 use crate::early_log::EarlyLog;

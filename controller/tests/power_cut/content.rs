@@ -1,7 +1,7 @@
 //! Deterministic test data, derived from an index so that a reader can verify it.
 
 use bytes::Bytes;
-use maille_controller::store::log::{Entry, Position};
+use controller_store::log::{Entry, Position};
 
 /// The leader of every term.
 const LEADER: u64 = 1;

@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use maille_controller::store::file_system::Disk;
+use controller_store::file_system::Disk;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};

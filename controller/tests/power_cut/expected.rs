@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use maille_controller::store::log::LogEngine;
-use maille_controller::store::table::Table;
+use controller_store::log::LogEngine;
+use controller_store::table::Table;
 
 use crate::content;
 use crate::writer::Store;

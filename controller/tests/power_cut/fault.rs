@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-use maille_controller::store::file_system::{Disk, FileSystem};
+use controller_store::file_system::{Disk, FileSystem};
 
 /// The files whose syncs are skipped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

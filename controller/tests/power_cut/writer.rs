@@ -9,14 +9,14 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use maille_controller::store::StoreError;
-use maille_controller::store::directory::DataDirectory;
-use maille_controller::store::file_system::FileSystem;
-use maille_controller::store::log::{
+use controller_store::StoreError;
+use controller_store::directory::DataDirectory;
+use controller_store::file_system::FileSystem;
+use controller_store::log::{
     Completion, LogEngine, LogOptions, OnFailure, SegmentLog, Vote, log_dir,
 };
-use maille_controller::store::snapshot::{SnapshotHeader, SnapshotStore};
-use maille_controller::store::table::{Row, Table, Tables};
+use controller_store::snapshot::{SnapshotHeader, SnapshotStore};
+use controller_store::table::{Row, Table, Tables};
 
 use crate::content;
 use crate::expected::WriterEvent;

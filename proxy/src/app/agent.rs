@@ -2,17 +2,17 @@
 
 use super::common::Components;
 use super::shutdown::Signals;
-use crate::config::{AgentKind, Config, ProxyConfig};
-use crate::control_plane::registration::RegistrationState;
 use crate::servers::agent;
 use crate::servers::agent::{CertificateFiles, LoopbackListener, Relay};
 use crate::servers::local_socket::LocalSocket;
-use crate::telemetry::logging::LogLevel;
-use crate::util::drain::Drain;
-use crate::util::handover::Handover;
-use crate::util::net::FdStore;
-use crate::util::supervise::Readiness;
 use anyhow::Context;
+use proxy_control::registration::RegistrationState;
+use proxy_core::config::{AgentKind, Config, ProxyConfig};
+use proxy_core::telemetry::logging::LogLevel;
+use proxy_core::util::drain::Drain;
+use proxy_core::util::handover::Handover;
+use proxy_core::util::net::FdStore;
+use proxy_core::util::supervise::Readiness;
 use std::net::SocketAddr;
 use tokio::sync::watch;
 use xds_api::maille::v1::Mesh;

@@ -2,14 +2,14 @@
 
 use super::common::dns_upstreams;
 use super::workload::RunningWorkload;
-use crate::config::GatewayConfig;
-use crate::data_path::gateway::{GatewayServer, GatewaySettings};
-use crate::data_path::shared::WorkerContext;
-use crate::model::jwt::KeyRefreshQueue;
-use crate::model::snapshot::{DestinationResolver, Gateway, Locality};
-use crate::util::dns_client::HostResolver;
-use crate::util::supervise::{Readiness, ReadinessGuard};
 use crate::xds::XdsHandle;
+use proxy_core::config::GatewayConfig;
+use proxy_core::util::dns_client::HostResolver;
+use proxy_core::util::supervise::{Readiness, ReadinessGuard};
+use proxy_data_path::gateway::{GatewayServer, GatewaySettings};
+use proxy_data_path::shared::WorkerContext;
+use proxy_rules::jwt::KeyRefreshQueue;
+use proxy_rules::snapshot::{DestinationResolver, Gateway, Locality};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

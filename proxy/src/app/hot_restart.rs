@@ -2,14 +2,14 @@
 
 use super::gateway::find_problem;
 use super::sidecar::{self, StartedProxy};
-use crate::config::{Config, ProxyConfig};
-use crate::model::snapshot::DestinationResolver;
-use crate::telemetry::logging::LogLevel;
-use crate::util::handover::{Handover, Predecessor, StartupGuard, StartupReport, TakeOver};
-use crate::util::net::{FdStore, ServiceManager};
-use crate::util::supervise::Readiness;
 use crate::xds::XdsHandle;
 use anyhow::{Context, bail};
+use proxy_core::config::{Config, ProxyConfig};
+use proxy_core::telemetry::logging::LogLevel;
+use proxy_core::util::handover::{Handover, Predecessor, StartupGuard, StartupReport, TakeOver};
+use proxy_core::util::net::{FdStore, ServiceManager};
+use proxy_core::util::supervise::Readiness;
+use proxy_rules::snapshot::DestinationResolver;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -1,10 +1,10 @@
 //! Resolves the join token and the controller addresses from the configuration.
 
-use crate::config::{Config, HostPort, JoinTokenSource as Where, PodConfig};
-use crate::control_plane::controllers::Controllers;
-use crate::control_plane::identity::{JoinMethod, PodIdentity, TokenSource};
-use crate::util::files;
-use crate::util::files::FileFormat;
+use proxy_control::controllers::Controllers;
+use proxy_control::identity::{JoinMethod, PodIdentity, TokenSource};
+use proxy_core::config::{Config, HostPort, JoinTokenSource as Where, PodConfig};
+use proxy_core::util::files;
+use proxy_core::util::files::FileFormat;
 use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -191,7 +191,8 @@ mod tests {
                 [1, 2, 3].map(|host| format!("127.61.16.{host}:4700"))
             );
         };
-        let directories = ["sidecar", "gateway"].map(crate::testing::released_data_directories);
+        let directories =
+            ["sidecar", "gateway"].map(proxy_core::testing::released_data_directories);
         for directory in directories.concat() {
             check(token_controllers(None, &directory.join("controllers")).unwrap());
             let members = Controllers::new(Vec::new()).persisted_in(directory.join("members"));

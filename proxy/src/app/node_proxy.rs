@@ -2,13 +2,13 @@
 //! one, and reports its startup to the daemon on standard input, which is a socket.
 
 use super::sidecar;
-use crate::config::{Config, ProxyConfig};
-use crate::model::snapshot::DestinationResolver;
-use crate::node::{FAILURE_PREFIX, READY_LINE};
-use crate::telemetry::logging::LogLevel;
-use crate::util::handover::{Handover, TakeOver};
-use crate::util::net::FdStore;
 use anyhow::Context;
+use proxy_core::config::{Config, ProxyConfig};
+use proxy_core::telemetry::logging::LogLevel;
+use proxy_core::util::handover::{Handover, TakeOver};
+use proxy_core::util::net::FdStore;
+use proxy_node::{FAILURE_PREFIX, READY_LINE};
+use proxy_rules::snapshot::DestinationResolver;
 use std::io;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

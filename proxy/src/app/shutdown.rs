@@ -1,12 +1,12 @@
 //! Graceful shutdown: withdraw the workload, drain in-flight traffic, then stop the components.
 
-use crate::config::Config;
-use crate::control_plane::registration::Registration;
-use crate::util::drain::{Drain, DrainRequest};
-use crate::util::handover::Handover;
-use crate::util::net;
-use crate::util::supervise::{Readiness, TaskExits, Tasks};
 use futures_util::future::join_all;
+use proxy_control::registration::Registration;
+use proxy_core::config::Config;
+use proxy_core::util::drain::{Drain, DrainRequest};
+use proxy_core::util::handover::Handover;
+use proxy_core::util::net;
+use proxy_core::util::supervise::{Readiness, TaskExits, Tasks};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,16 +5,16 @@ use super::data_path::DataPath;
 use super::gateway::GatewayReadiness;
 use super::shutdown::Signals;
 use super::workload::RunningWorkload;
-use crate::config::ProxyConfig;
-use crate::control_plane::registration::Registration;
-use crate::model::snapshot::DestinationResolver;
-use crate::telemetry::logging::LogLevel;
-use crate::util::drain::Drain;
-use crate::util::handover::Handover;
-use crate::util::net::FdStore;
-use crate::util::supervise::{Readiness, ReadinessGuard};
 use anyhow::Context;
 use futures_util::future::join_all;
+use proxy_control::registration::Registration;
+use proxy_core::config::ProxyConfig;
+use proxy_core::telemetry::logging::LogLevel;
+use proxy_core::util::drain::Drain;
+use proxy_core::util::handover::Handover;
+use proxy_core::util::net::FdStore;
+use proxy_core::util::supervise::{Readiness, ReadinessGuard};
+use proxy_rules::snapshot::DestinationResolver;
 use std::sync::Arc;
 use std::time::Duration;
 use xds_api::maille::v1::Mesh;
@@ -131,7 +131,7 @@ struct ReadyConditions {
 impl ReadyConditions {
     /// Creates the conditions of each workload, labelled with its name if there are several.
     fn for_workloads(configs: &ProxyConfig, readiness: &Readiness) -> Vec<Self> {
-        let name = |config: &crate::config::Config| match configs {
+        let name = |config: &proxy_core::config::Config| match configs {
             ProxyConfig::Single(_) => String::new(),
             ProxyConfig::Multiple(..) => format!(" of {}", config.workload.node()),
         };

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use crate::control_plane::identity::{Credentials, Identity};
-use crate::model::snapshot::{DestinationResolver, Roots, Snapshot};
-use crate::protocol::tls::{DenyList, TlsContext, TlsError};
-use crate::util::supervise::Tasks;
+use proxy_control::identity::{Credentials, Identity};
+use proxy_core::util::supervise::Tasks;
+use proxy_rules::snapshot::{DestinationResolver, Roots, Snapshot};
+use proxy_wire::tls::{DenyList, TlsContext, TlsError};
 
 /// Returns a watch of the TLS context for the current certificate.
 pub(super) fn watch_tls_context(

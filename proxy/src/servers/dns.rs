@@ -8,10 +8,10 @@ mod tests;
 
 pub(crate) use serve::start;
 
-use crate::telemetry::metrics::Metrics;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
+use proxy_core::telemetry::metrics::Metrics;
 
 /// The outcome of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]

@@ -1,7 +1,7 @@
 //! A hyper executor that spawns connection tasks under the supervisor, like all other tasks.
 
-use crate::util::supervise::Tasks;
 use hyper::rt::Executor;
+use proxy_core::util::supervise::Tasks;
 use std::future::Future;
 
 /// An executor that spawns hyper's futures as ordinary tasks.

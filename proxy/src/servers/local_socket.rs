@@ -3,8 +3,8 @@
 //! A file system socket replaces a stale one and is removed on exit. An abstract socket is a name
 //! in the network namespace and has no file mode, so clients are checked by peer credentials.
 
-use crate::util::net;
-use crate::util::net::is_trusted_uid;
+use proxy_core::util::net;
+use proxy_core::util::net::is_trusted_uid;
 use rustix::fs::{FileType, Mode, Stat};
 use socket2::{Domain, SockAddr, Type};
 use std::fs;

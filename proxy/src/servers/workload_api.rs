@@ -7,12 +7,12 @@ mod service;
 
 use super::executor::SupervisedExecutor;
 use super::local_socket::{LocalSocket, SocketError};
-use crate::config::{UidSet, WorkloadApiConfig};
-use crate::util::net::is_trusted_uid;
-use crate::util::supervise::Tasks;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use proxy_core::config::{UidSet, WorkloadApiConfig};
+use proxy_core::util::net::is_trusted_uid;
+use proxy_core::util::supervise::Tasks;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;

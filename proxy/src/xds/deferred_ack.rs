@@ -2,7 +2,7 @@
 //! may connect as soon as it is acknowledged, and until its policies would outlive a crash.
 
 use super::resolver::XdsHandle;
-use crate::model::snapshot::DestinationResolver;
+use proxy_rules::snapshot::DestinationResolver;
 use std::future::pending;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -1,10 +1,10 @@
 //! The on-disk cache of the last good config. Holds raw resources, and expires with the
 //! certificate.
 
-use crate::util::files;
-use crate::util::files::{FileError, FileFormat};
 use bytes::Bytes;
 use prost::Message;
+use proxy_core::util::files;
+use proxy_core::util::files::{FileError, FileFormat};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use xds_api::mesh_version::MeshVersion;
@@ -201,10 +201,10 @@ impl ConfigCache {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::control_plane::identity::IdentityStore;
-    use crate::model::snapshot::Snapshot;
-    use crate::testing::released_data_directories;
     use crate::xds::state::XdsState;
+    use proxy_control::identity::IdentityStore;
+    use proxy_core::testing::released_data_directories;
+    use proxy_rules::snapshot::Snapshot;
 
     /// Loads the identity and every resource of a data directory, as at a time when they were
     /// valid.

@@ -1,11 +1,11 @@
 //! A file of private keys in the data directory. Like the workload's own key, only the proxy's user
 //! can read it.
 
-use crate::config::KeyStorage;
-use crate::telemetry::logging::describe;
-use crate::util::files::{self, FileFormat};
 use bytes::Bytes;
 use prost::Message;
+use proxy_core::config::KeyStorage;
+use proxy_core::telemetry::logging::describe;
+use proxy_core::util::files::{self, FileFormat};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use tracing::warn;
@@ -66,7 +66,7 @@ impl StoredKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::released_data_directories;
+    use proxy_core::testing::released_data_directories;
 
     #[test]
     fn reads_the_keys_stored_by_each_release() {

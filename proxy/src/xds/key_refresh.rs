@@ -4,12 +4,12 @@
 //! that had the token does not wait.
 
 use super::workload::WorkloadInfo;
-use crate::config::HostPort;
-use crate::control_plane::controllers::{Controllers, connect};
-use crate::control_plane::identity::{Credentials, Identity};
-use crate::model::jwt::KeyRefreshQueue;
-use crate::util::supervise::Tasks;
 use futures_util::future::join_all;
+use proxy_control::controllers::{Controllers, connect};
+use proxy_control::identity::{Credentials, Identity};
+use proxy_core::config::HostPort;
+use proxy_core::util::supervise::Tasks;
+use proxy_rules::jwt::KeyRefreshQueue;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;

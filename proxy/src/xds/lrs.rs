@@ -1,8 +1,8 @@
 //! The load reporting (LRS) stream.
 
 use super::stream::{OPEN_TIMEOUT, XdsStreamError, expect_response, send_report};
-use crate::model::snapshot::Locality;
-use crate::telemetry::metrics::{ClusterCounts, LoadStats, LocalityCounts};
+use proxy_core::telemetry::metrics::{ClusterCounts, LoadStats, LocalityCounts};
+use proxy_rules::snapshot::Locality;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::mpsc;

@@ -2,8 +2,8 @@
 
 use super::disk::{CacheOwner, ConfigCache};
 use super::state::XdsState;
-use crate::control_plane::identity::Credentials;
-use crate::util::files::FileError;
+use proxy_control::identity::Credentials;
+use proxy_core::util::files::FileError;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;

@@ -5,8 +5,8 @@
 //! scan on each response would use all of the proxy's CPU time.
 
 use super::state::ResourceStore;
-use crate::model::snapshot::{Backends, Listener, RouteAction, Routes, Snapshot};
-use crate::model::translate::ResourceValue;
+use proxy_rules::snapshot::{Backends, Listener, RouteAction, Routes, Snapshot};
+use proxy_rules::translate::ResourceValue;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use xds_api::mesh_version::MeshVersion;

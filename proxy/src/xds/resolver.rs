@@ -1,7 +1,7 @@
 //! The handle to the xDS client: the current snapshot, on-demand name resolution and stream status.
 
 use super::subscriptions::{SubscriptionState, Subscriptions};
-use crate::model::snapshot::{
+use proxy_rules::snapshot::{
     DestinationResolver, GatewayPorts, Host, InUse, InboundStatus, Resolution, ResolveFuture,
     RevalidateFuture, Snapshot, Upstreams,
 };

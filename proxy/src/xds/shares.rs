@@ -2,10 +2,10 @@
 //! task fails, the buckets keep their last shares.
 
 use super::stream::XdsStreamError;
-use crate::control_plane::controllers::call_with_timeout;
-use crate::data_path::rate_limit::{PolicyLimiter, RateLimiter, ReportKind};
-use crate::model::snapshot::{RateLimitPolicy, Snapshot};
-use crate::telemetry::metrics::Metrics;
+use proxy_control::controllers::call_with_timeout;
+use proxy_core::telemetry::metrics::Metrics;
+use proxy_data_path::rate_limit::{PolicyLimiter, RateLimiter, ReportKind};
+use proxy_rules::snapshot::{RateLimitPolicy, Snapshot};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;

@@ -2,9 +2,9 @@
 
 use super::gateway::GatewayState;
 use super::publish::{DependencyGraph, Key, SnapshotBuilder};
-use crate::model::snapshot::{InboundStatus, Snapshot};
-use crate::model::translate::{ResourceValue, translate, translate_gateway};
 use bytes::Bytes;
+use proxy_rules::snapshot::{InboundStatus, Snapshot};
+use proxy_rules::translate::{ResourceValue, translate, translate_gateway};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use xds_api::delta::{Client, Received, ReceivedResource};

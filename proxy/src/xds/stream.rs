@@ -1,7 +1,7 @@
 //! IO on an ADS stream, with timeouts.
 
 use super::state::StaleController;
-use crate::control_plane::controllers::ChannelError;
+use proxy_control::controllers::ChannelError;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};

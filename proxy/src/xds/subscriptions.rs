@@ -1,7 +1,7 @@
 //! On-demand xDS subscriptions, bounded by LRU eviction.
 
-use crate::model::snapshot::InUse;
 use parking_lot::{Mutex, MutexGuard};
+use proxy_rules::snapshot::InUse;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;

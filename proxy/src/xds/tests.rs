@@ -1,20 +1,20 @@
 //! Tests of the xDS client against a fake control plane: subscriptions, warming and restarts.
 #![allow(clippy::unwrap_used)]
 
-pub(crate) use crate::model::testing::*;
+pub(crate) use proxy_rules::testing::*;
 
 use super::client::RESPONSE_TIMEOUT;
 use super::persist::{POLICY_SAVE_TIMEOUT, SAVE_DELAY};
 use super::{WorkloadInfo, XdsHandle, XdsLookup, XdsSettings, start};
-use crate::control_plane::controllers::Controllers;
-use crate::control_plane::identity;
-use crate::control_plane::identity::{Identity, IdentityStore};
-use crate::control_plane::testing::{FakeController, TestCa, tls_front, tls_front_on};
-use crate::model::snapshot::{DestinationResolver, InboundStatus, Resolution, Snapshot};
-use crate::model::testing::{TRUST_DOMAIN, spiffe};
-use crate::testing::LogCapture;
-use crate::testing::eventually;
-use crate::util::supervise::{Tasks, tasks};
+use proxy_control::controllers::Controllers;
+use proxy_control::identity;
+use proxy_control::identity::{Identity, IdentityStore};
+use proxy_control::testing::{FakeController, TestCa, tls_front, tls_front_on};
+use proxy_core::testing::LogCapture;
+use proxy_core::testing::eventually;
+use proxy_core::util::supervise::{Tasks, tasks};
+use proxy_rules::snapshot::{DestinationResolver, InboundStatus, Resolution, Snapshot};
+use proxy_rules::testing::{TRUST_DOMAIN, spiffe};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -81,7 +81,7 @@ impl Fixture {
     fn identity(&self, snapshots: watch::Receiver<Arc<Snapshot>>, tasks: &Tasks) -> Identity {
         let settings = identity::IdentitySettings {
             controllers: self.controllers(),
-            join_method: crate::control_plane::identity::JoinMethod::Token(None),
+            join_method: proxy_control::identity::JoinMethod::Token(None),
             trust_domain: Some(TRUST_DOMAIN.into()),
             namespace: "shop".into(),
             service_account: None,
@@ -736,7 +736,7 @@ async fn a_corrupt_cached_config_is_ignored() {
     let identity = identity::start(
         identity::IdentitySettings {
             controllers: settings.controllers.clone(),
-            join_method: crate::control_plane::identity::JoinMethod::Token(None),
+            join_method: proxy_control::identity::JoinMethod::Token(None),
             trust_domain: None,
             namespace: "shop".into(),
             service_account: None,

@@ -5,8 +5,8 @@ mod history;
 
 use super::lrs::INTERVAL_BOUNDS;
 use super::stream::{OPEN_TIMEOUT, XdsStreamError, expect_response, send_report};
-use crate::telemetry::traffic::{ActiveTaps, TAP_INTERVAL, TrafficMonitor};
 use history::ReportHistory;
+use proxy_core::telemetry::traffic::{ActiveTaps, TAP_INTERVAL, TrafficMonitor};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};

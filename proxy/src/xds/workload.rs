@@ -1,6 +1,6 @@
 //! The xDS node identity that this proxy presents.
 
-use crate::control_plane::identity::Credentials;
+use proxy_control::identity::Credentials;
 use xds_api::node::{LEVEL, NATIVE_AGENT, NodeInfo};
 
 /// The workload that a proxy serves.

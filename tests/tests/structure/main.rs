@@ -1,6 +1,7 @@
-//! Structure tests: the module order of each crate, the folders that may use the large libraries,
-//! and the size of folders. `#[cfg(test)]` code is exempt.
+//! Structure tests: the dependencies and the size of each crate, the order of modules, and the size
+//! of folders. Test code is exempt.
 
+mod manifests;
 mod rules;
 mod samples;
 mod source;
@@ -9,21 +10,34 @@ use maille_tests::binaries::repository;
 
 use source::Crate;
 
-const CRATES: [&str; 5] = ["xds-api", "controller", "proxy", "init", "cli"];
-
-const KUBERNETES_MODULES: &[&str] = &["controller/src/k8s", "cli/src/kubernetes"];
-
-/// Each large library, and the modules that may name it.
-const LIBRARIES: [(&str, &[&str]); 4] = [
-    ("kube", KUBERNETES_MODULES),
-    ("k8s_openapi", KUBERNETES_MODULES),
-    ("openraft", &["controller/src/raft"]),
-    ("sled", &["controller/src/store"]),
+/// The crates whose `lib.rs` lists its modules leaves first. Each of the others is one subsystem.
+const LAYERED: [&str; 11] = [
+    "xds-api",
+    "controller",
+    "controller/core",
+    "proxy",
+    "proxy/rules",
+    "proxy/core",
+    "proxy/control",
+    "proxy/wire",
+    "proxy/data-path",
+    "init",
+    "cli",
 ];
+/// An edit recompiles its whole crate before any unit test can run.
+const MAX_CRATE_LINES: usize = 30_000;
 
-fn product() -> [Crate; 5] {
-    let read = |path: &str| std::fs::read_to_string(repository(path)).ok();
-    CRATES.map(|name| Crate::load(name, &read))
+fn load(folder: &str) -> Crate {
+    Crate::load(folder, &|path| {
+        std::fs::read_to_string(repository(path)).ok()
+    })
+}
+
+fn product() -> Vec<Crate> {
+    manifests::product()
+        .iter()
+        .map(|it| load(&it.folder()))
+        .collect()
 }
 
 fn assert_none(violations: impl IntoIterator<Item = String>) {
@@ -33,12 +47,26 @@ fn assert_none(violations: impl IntoIterator<Item = String>) {
 
 #[test]
 fn modules_use_only_modules_listed_above_them() {
-    assert_none(product().iter().flat_map(rules::module_order));
+    assert_none(LAYERED.map(load).iter().flat_map(rules::module_order));
 }
 
 #[test]
-fn large_libraries_are_named_only_in_their_folders() {
-    assert_none(rules::library_use(&product(), &LIBRARIES));
+fn the_cli_names_kube_only_in_its_kubernetes_module() {
+    let libraries = ["kube", "k8s_openapi"].map(|name| (name, &["cli/src/kubernetes"][..]));
+    assert_none(rules::library_use(&[load("cli")], &libraries));
+}
+
+#[test]
+fn no_crate_is_too_large() {
+    for source in product() {
+        let lines: usize = source.files.iter().map(|file| file.lines).sum();
+        let path = &source.files[0].path;
+        eprintln!("{path}: {lines} lines");
+        assert!(
+            lines <= MAX_CRATE_LINES,
+            "the crate of {path} has {lines} lines; split it"
+        );
+    }
 }
 
 #[test]

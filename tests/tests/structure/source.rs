@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
+const TEST_MODULE: &str = "\n#[cfg(test)]\nmod tests {";
+
 /// Returns the text of a file, by its path from the repository's root.
 pub(crate) type ReadFile<'a> = &'a dyn Fn(&str) -> Option<String>;
 
@@ -23,6 +25,8 @@ pub(crate) struct Crate {
 #[derive(Default)]
 pub(crate) struct SourceFile {
     pub(crate) path: String,
+    /// The lines before the module of its tests.
+    pub(crate) lines: usize,
     /// Pairs of a module and a path that it names, each from the crate root and with at most two
     /// segments. A glob is `*`.
     pub(crate) root_uses: BTreeSet<(String, String)>,
@@ -100,6 +104,12 @@ impl Crate {
         let text = read(path).unwrap_or_else(|| panic!("cannot read {path}"));
         let mut file = SourceFile {
             path: path.to_owned(),
+            lines: text
+                .split(TEST_MODULE)
+                .next()
+                .unwrap_or_default()
+                .lines()
+                .count(),
             ..SourceFile::default()
         };
         let mut children = Vec::new();
@@ -206,7 +216,7 @@ fn after_separator(tokens: &[TokenTree]) -> Option<&[TokenTree]> {
     }
 }
 
-/// Removes each item, field or statement that has `#[cfg(test)]`. Does not descend into groups.
+/// Removes each item, field or statement that exists only for tests. Does not descend into groups.
 fn without_tests(code: TokenStream) -> Vec<TokenTree> {
     let mut kept = Vec::new();
     let mut tokens = code.into_iter().peekable();
@@ -222,7 +232,9 @@ fn without_tests(code: TokenStream) -> Vec<TokenTree> {
 
 fn is_cfg_test(attribute: &TokenTree) -> bool {
     let text = attribute.to_string().replace(' ', "");
-    text == "[cfg(test)]" || text.starts_with("[cfg(all(test,")
+    text == "[cfg(test)]"
+        || text == r#"[cfg(any(test,feature="testing"))]"#
+        || text.starts_with("[cfg(all(test,")
 }
 
 fn skip_item(tokens: &mut impl Iterator<Item = TokenTree>) {

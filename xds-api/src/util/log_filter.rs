@@ -68,6 +68,21 @@ pub fn normalize(filter: &str) -> Result<String, LogFilterError> {
 /// Returns a normalized filter with the current paths of the modules of `crate_name`. `moved` has
 /// the earlier and the current path of each module, without the crate's name.
 pub fn with_current_paths(filter: &str, crate_name: &str, moved: &[(&str, &str)]) -> String {
+    rename_modules(filter, crate_name, moved, "::")
+}
+
+/// Returns a normalized filter that names the crates into which modules of `crate_name` have moved.
+/// `moved` has each module and its path now, both without the prefix `crate_name` and a separator.
+pub fn with_current_crates(filter: &str, crate_name: &str, moved: &[(&str, &str)]) -> String {
+    rename_modules(filter, crate_name, moved, "_")
+}
+
+fn rename_modules(
+    filter: &str,
+    crate_name: &str,
+    moved: &[(&str, &str)],
+    separator: &str,
+) -> String {
     let rename = |directive: &str| {
         let path = directive.strip_prefix(crate_name)?.strip_prefix("::")?;
         let after = |module: &str| {
@@ -76,7 +91,7 @@ pub fn with_current_paths(filter: &str, crate_name: &str, moved: &[(&str, &str)]
         };
         moved
             .iter()
-            .find_map(|(old, new)| Some(format!("{crate_name}::{new}{}", after(old)?)))
+            .find_map(|(old, new)| Some(format!("{crate_name}{separator}{new}{}", after(old)?)))
     };
     let directives = filter
         .split(',')

@@ -1,6 +1,6 @@
 //! Revocation RPCs: revoke a certificate or an identity, list revocations, and lift them.
 
-use crate::model::Mesh;
+use controller_model::Mesh;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use xds_api::spiffe::SpiffeId;
 
 use super::unknown_identity;
 use crate::admin::Principal;
-use crate::consensus::{Consensus, accepted};
-use crate::identity::{Authority, controller_identity, now};
-use crate::model::command::Unrevoke;
-use crate::model::{Command, IssuanceRecord, MeshMode, Revocation, State, TokenRecord};
+use controller_core::consensus::{Consensus, accepted};
+use controller_core::identity::{Authority, controller_identity, now};
+use controller_model::command::Unrevoke;
+use controller_model::{Command, IssuanceRecord, MeshMode, Revocation, State, TokenRecord};
 
 /// How long a revocation outlives its certificate, which a sidecar with a slow clock would accept.
 const CLOCK_SKEW_SECONDS: i64 = 600;

@@ -8,10 +8,10 @@ use xds_api::maille::v1 as api;
 
 use super::root_view;
 use crate::admin::Principal;
-use crate::consensus::accepted;
 use crate::fleet::ClientsBackend;
-use crate::identity::{Authority, RootUsage, RotationError, inactive_root, now};
-use crate::model::{Command, Root, RootPhase, RootRequest, SetRootRequest, State};
+use controller_core::consensus::accepted;
+use controller_core::identity::{Authority, RootUsage, RotationError, inactive_root, now};
+use controller_model::{Command, Root, RootPhase, RootRequest, SetRootRequest, State};
 
 #[derive(Debug, Clone)]
 pub(in crate::admin) struct RotationHandler {

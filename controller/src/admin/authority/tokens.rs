@@ -10,10 +10,10 @@ use xds_api::maille::v1::{
 };
 
 use crate::admin::Principal;
-use crate::consensus::{Consensus, accepted};
-use crate::identity::{TokenError, TokenSpec, new_token};
-use crate::model::command::RevokeToken;
-use crate::model::{Command, TokenPurpose};
+use controller_core::consensus::{Consensus, accepted};
+use controller_core::identity::{TokenError, TokenSpec, new_token};
+use controller_model::command::RevokeToken;
+use controller_model::{Command, TokenPurpose};
 
 #[derive(Debug, Clone)]
 pub(in crate::admin) struct TokenHandler {
@@ -68,7 +68,7 @@ impl TokenHandler {
 
     pub(in crate::admin) async fn list(&self) -> Result<ListTokensResponse, Status> {
         let state = self.consensus.read().await?;
-        let view = |token: &crate::model::TokenRecord| TokenView {
+        let view = |token: &controller_model::TokenRecord| TokenView {
             id: token.id.clone(),
             purpose: match token.purpose() {
                 TokenPurpose::Workload => Purpose::Workload,
@@ -106,7 +106,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::consensus::testing::FakeConsensus;
+    use controller_core::consensus::testing::FakeConsensus;
 
     #[tokio::test]
     async fn a_cluster_without_a_root_is_unavailable_so_that_clients_retry() {

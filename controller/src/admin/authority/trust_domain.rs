@@ -1,7 +1,7 @@
 //! The RPC that changes the trust domain: all proxies first accept the new name, and then
 //! certificates get it.
 
-use crate::identity::check_trust_domain;
+use controller_core::identity::check_trust_domain;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use xds_api::node::NATIVE_AGENT;
 use xds_api::spiffe::TrustDomain;
 
 use crate::admin::Principal;
-use crate::consensus::{Consensus, accepted};
 use crate::fleet::{ClientsBackend, certificate_holders};
-use crate::identity::now;
-use crate::model::kinds::peering::PEERING_LEVEL;
-use crate::model::security::trust_domain::SetTrustDomain;
-use crate::model::{Command, State};
+use controller_core::consensus::{Consensus, accepted};
+use controller_core::identity::now;
+use controller_model::kinds::peering::PEERING_LEVEL;
+use controller_model::security::trust_domain::SetTrustDomain;
+use controller_model::{Command, State};
 
 /// How long one call waits for ACKs, well within a client's timeout.
 const ACK_WAIT: Duration = Duration::from_secs(1);

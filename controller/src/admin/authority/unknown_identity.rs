@@ -8,8 +8,8 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use crate::admin::Principal;
-use crate::consensus::Consensus;
-use crate::model::{Kind, Revocation, State};
+use controller_core::consensus::Consensus;
+use controller_model::{Kind, Revocation, State};
 
 /// How long the search of the issuance log may delay the response. The log can hold millions of
 /// records, and the revocation is already in effect.

@@ -5,11 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use xds_api::runtime::address_guard::classify;
 
-use crate::model::kinds::route::ServiceKind;
-use crate::model::mesh::{cluster_name, settings_name};
-use crate::model::policies::egress::{external_name, is_namespaced_external};
-use crate::model::services::endpoint::is_host_local;
-use crate::model::{Instance, Kind, Mesh, MeshMode, Name, ObjectKey, State};
+use controller_model::kinds::route::ServiceKind;
+use controller_model::mesh::{cluster_name, settings_name};
+use controller_model::policies::egress::{external_name, is_namespaced_external};
+use controller_model::services::endpoint::is_host_local;
+use controller_model::{Instance, Kind, Mesh, MeshMode, Name, ObjectKey, State};
 
 const ADMIN_ONLY: &str = "only an administrator can write a loopback, link-local or similar address; the stored one stays in effect, so delete it if an editor wrote it";
 const IGNORED: &str = "an endpoint at a cloud metadata or similar address gets no traffic; call that address directly";
@@ -129,10 +129,10 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::model::Command;
-    use crate::model::peering::UpdateLink;
-    use crate::model::testing::peering::{peered_log, remote, update_link};
-    use crate::model::testing::{instance, service, upgrade::member};
+    use controller_model::Command;
+    use controller_model::peering::UpdateLink;
+    use controller_model::testing::peering::{peered_log, remote, update_link};
+    use controller_model::testing::{instance, service, upgrade::member};
 
     #[test]
     fn every_affected_object_is_named() {

@@ -1,7 +1,7 @@
 //! The changes of a finalization at gateways.
 
-use crate::model::gateway::{ResolvedGateway, RuleOverlap, resolve, rule_overlaps};
-use crate::model::{Kind, Mesh, ObjectKey};
+use controller_model::gateway::{ResolvedGateway, RuleOverlap, resolve, rule_overlaps};
+use controller_model::{Kind, Mesh, ObjectKey};
 
 const OVERLAP: &str = "its policies also apply to the requests that match it, but that another rule sends to the same backend; make the other rule more specific, or set `routedBackends: Exempt` in the policies";
 const UNFINISHED: &str = "its policies may also apply to requests that other rules send to the same backend, but there are too many rules to compare; give the routes exact `hostnames`, or fewer matches";

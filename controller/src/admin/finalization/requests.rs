@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::kinds::route::http::external_auth::{AuthProtocol, find_external_auth};
-use crate::model::kinds::route::http::mirror::mirrors_backend_headers;
-use crate::model::kinds::{HttpRouteSpec, RouteSpec};
-use crate::model::{Kind, Mesh, MeshMode, ObjectKey};
+use controller_model::kinds::route::http::external_auth::{AuthProtocol, find_external_auth};
+use controller_model::kinds::route::http::mirror::mirrors_backend_headers;
+use controller_model::kinds::{HttpRouteSpec, RouteSpec};
+use controller_model::{Kind, Mesh, MeshMode, ObjectKey};
 
 const READINGS: &str = "the authorizer must also allow the resolved path, an overriding method and both `Host` and a forwarded host, and set the same headers for each; a hidden `..` such as `..%2F` gets 400, and the application gets no `X-Original-URL` or trailers; make sure that the authorizer allows those paths and hosts";
 const ENVOY: &str = "Envoy responds with 403 to a POST that overrides its method and to another spelling of a listed header, such as `x_tenant`, and removes a forwarded host that differs from `Host`; change the clients that send those, or use the native proxy";

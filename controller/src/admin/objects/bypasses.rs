@@ -4,8 +4,8 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::documents::WritePlan;
-use crate::capabilities::{Bypass, BypassFinder};
-use crate::model::Mesh;
+use controller_capabilities::{Bypass, BypassFinder};
+use controller_model::Mesh;
 
 impl WritePlan {
     /// Returns a warning for each bypass that involves a written object, and for each that the

@@ -1,8 +1,8 @@
 //! The warnings about a change that takes a policy's target away.
 
 use crate::admin::{Principal, permissions};
-use crate::model::{Mesh, State};
-use crate::xds::Detachments;
+use controller_model::{Mesh, State};
+use controller_xds::Detachments;
 
 /// Returns the warnings, which name only the policies that the principal may view.
 pub(super) async fn warnings(principal: &Principal, before: &Mesh, after: &Mesh) -> Vec<String> {

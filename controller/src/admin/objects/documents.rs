@@ -12,11 +12,13 @@ use xds_api::generated::{
 use xds_api::yaml::MAX_INPUT_BYTES;
 
 use crate::admin::{Principal, permissions};
-use crate::capabilities::{Audience, new_exports, weakened_settings};
-use crate::consensus::rejection_status;
-use crate::manifest;
-use crate::manifest::{InvalidGatewayObject, ManifestProblem, ParsedManifests, ParsedObject, kind};
-use crate::model::{
+use controller_capabilities::{Audience, new_exports, weakened_settings};
+use controller_core::consensus::rejection_status;
+use controller_model::manifest;
+use controller_model::manifest::{
+    InvalidGatewayObject, ManifestProblem, ParsedManifests, ParsedObject, kind,
+};
+use controller_model::{
     ApplyResult, Command, Kind, Mesh, Name, ObjectKey, Rejection, RejectionCode, State,
     command::{DeleteObject, PutObject, WriteObjects},
     kinds::{
@@ -364,7 +366,7 @@ pub(in crate::admin) fn qualify(kind: Kind, namespace: &str, name: &str) -> Name
 
 /// Returns the outcome for each object.
 pub(in crate::admin) fn results(applied: &ApplyResult) -> Vec<api::ObjectResult> {
-    let result = |outcome: &crate::model::ObjectOutcome| api::ObjectResult {
+    let result = |outcome: &controller_model::ObjectOutcome| api::ObjectResult {
         kind: outcome.key.kind().name().to_owned(),
         namespace: outcome.key.name.namespace.clone(),
         name: outcome.key.name.name.clone(),

@@ -13,11 +13,11 @@ use tonic::Status;
 use super::documents::{WritePlan, validation_status};
 use super::ownership::foreign_objects;
 use crate::admin::{Principal, permissions};
-use crate::consensus::Consensus;
-use crate::identity::KeySealer;
-use crate::manifest::ParsedObject;
-use crate::model::kinds::gateway::GATEWAY_LEVEL;
-use crate::model::{AnyObject, Kind, ManagedBy, Mesh, ObjectKey, State};
+use controller_core::consensus::Consensus;
+use controller_core::identity::KeySealer;
+use controller_model::kinds::gateway::GATEWAY_LEVEL;
+use controller_model::manifest::ParsedObject;
+use controller_model::{AnyObject, Kind, ManagedBy, Mesh, ObjectKey, State};
 
 const FOREIGN: &str = "no Gateway of Maille's uses it";
 

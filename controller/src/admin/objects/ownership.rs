@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::documents::WritePlan;
-use crate::manifest::GatewayLink;
-use crate::model::gateway::CONTROLLER_NAME;
-use crate::model::kinds::gateway::GATEWAY_LEVEL;
-use crate::model::mesh::cluster_name;
-use crate::model::{Kind, Mesh, ObjectKey};
+use controller_model::gateway::CONTROLLER_NAME;
+use controller_model::kinds::gateway::GATEWAY_LEVEL;
+use controller_model::manifest::GatewayLink;
+use controller_model::mesh::cluster_name;
+use controller_model::{Kind, Mesh, ObjectKey};
 
 /// Returns the objects, valid or not, that none of Maille's Gateways would use after the write.
 /// Valid Secrets, ConfigMaps and Namespaces are never included.

@@ -6,8 +6,8 @@ use xds_api::runtime::address_guard::classify;
 
 use super::documents::WritePlan;
 use crate::admin::{Principal, permissions};
-use crate::model::mesh::settings_name;
-use crate::model::{AnyObject, Kind, ObjectKey, State};
+use controller_model::mesh::settings_name;
+use controller_model::{AnyObject, Kind, ObjectKey, State};
 
 impl WritePlan {
     /// Checks that the principal may cause the effects of the write on the whole mesh.

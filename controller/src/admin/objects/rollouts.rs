@@ -11,12 +11,12 @@ use xds_api::maille::v1::move_rollout_request::Step;
 use super::documents::{self, WritePlan};
 use super::{begin_handovers, budget, detachments};
 use crate::admin::{Principal, permissions};
-use crate::consensus::{Consensus, accepted};
 use crate::fleet::ClientsBackend;
-use crate::identity::KeySealer;
-use crate::model::command::{MoveRollout, RolloutStep, StageObjects, WriteObjects};
-use crate::model::rollout::bucket;
-use crate::model::{ApplyResult, Command, Name, Rollout, State};
+use controller_core::consensus::{Consensus, accepted};
+use controller_core::identity::KeySealer;
+use controller_model::command::{MoveRollout, RolloutStep, StageObjects, WriteObjects};
+use controller_model::rollout::bucket;
+use controller_model::{ApplyResult, Command, Name, Rollout, State};
 
 /// The handler of the preview and rollout RPCs.
 #[derive(Debug, Clone)]
@@ -351,7 +351,7 @@ fn salt(client: &str, sequence: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::testing::{TestLog, service};
+    use controller_model::testing::{TestLog, service};
 
     #[test]
     fn a_stage_reaches_its_share_and_at_least_one() {

@@ -6,9 +6,9 @@ use tonic::Status;
 
 use super::documents::{WritePlan, validation_status};
 use crate::admin::{Principal, permissions};
-use crate::identity::KeySealer;
-use crate::manifest::ParsedObject;
-use crate::model::{AnyObject, Kind, State};
+use controller_core::identity::KeySealer;
+use controller_model::manifest::ParsedObject;
+use controller_model::{AnyObject, Kind, State};
 
 impl WritePlan {
     pub(in crate::admin) async fn seal_keys(

@@ -12,9 +12,9 @@ use tonic::Code;
 use xds_api::generated::google::rpc;
 
 use super::*;
-use crate::consensus::testing::FakeConsensus;
-use crate::model::testing::{instance, route, service};
-use crate::model::{Command, Proposal};
+use controller_core::consensus::testing::FakeConsensus;
+use controller_model::testing::{instance, route, service};
+use controller_model::{Command, Proposal};
 
 #[derive(Debug)]
 struct FakeReader(Arc<FakeConsensus>);
@@ -432,8 +432,8 @@ spec: {parentRefs: [{kind: Service, name: web, sectionName: htp}]}
 
 #[tokio::test]
 async fn an_exported_secret_has_no_key_and_keeps_the_stored_one() {
-    use crate::model::command::SetLevel;
-    use crate::model::testing::{puts, tls_secret};
+    use controller_model::command::SetLevel;
+    use controller_model::testing::{puts, tls_secret};
 
     let fixture = Fixture::new();
     let level = xds_api::node::LEVEL;

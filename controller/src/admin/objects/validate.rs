@@ -5,9 +5,9 @@ use xds_api::maille::v1::{self as api, object_result::Outcome};
 
 use super::budget;
 use crate::admin::{Principal, permissions};
-use crate::consensus::Consensus;
-use crate::identity::KeySealer;
-use crate::model::command::PutObject;
+use controller_core::consensus::Consensus;
+use controller_core::identity::KeySealer;
+use controller_model::command::PutObject;
 
 /// Parses the documents. The caller needs permission to read their objects, not to write them.
 pub(in crate::admin) async fn validate(

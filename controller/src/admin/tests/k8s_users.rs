@@ -4,8 +4,8 @@ use futures_util::future::BoxFuture;
 
 use super::*;
 use crate::admin::objects::documents;
-use crate::model::Proposal;
-use crate::security::peer_ca::{AccessRequest, K8sUser};
+use controller_core::security::peer_ca::{AccessRequest, K8sUser};
+use controller_model::Proposal;
 
 /// Fake RBAC that allows the listed verb, resource and namespace triples.
 #[derive(Debug)]

@@ -4,8 +4,8 @@ use futures_util::future::BoxFuture;
 
 use super::*;
 use crate::admin::objects::{MeshObjects, StateReader};
-use crate::consensus::ConsensusError;
-use crate::raft::StateRead;
+use controller_core::consensus::ConsensusError;
+use controller_raft::StateRead;
 
 async fn certify(
     fixture: &Fixture,
@@ -25,7 +25,7 @@ async fn certify(
     };
     let certified = fixture.authority.certify(input).await;
     let certified = certified.map_err(|error| error.to_string())?;
-    Ok(crate::security::pki::parse(&certified.chain[0]).unwrap())
+    Ok(controller_core::security::pki::parse(&certified.chain[0]).unwrap())
 }
 
 async fn join(fixture: &Fixture) -> Result<CertificateInfo, String> {
@@ -106,7 +106,7 @@ async fn certificate_is_revoked_by_any_identifier_and_successors_are_listed() {
 #[tokio::test]
 async fn invalid_revocation_is_rejected_with_advice() {
     let fixture = fixture().await;
-    let controller = crate::identity::controller_identity("mesh.local");
+    let controller = controller_core::identity::controller_identity("mesh.local");
     for (subject, code, text) in [
         ("web", Code::InvalidArgument, "maille ca log"),
         ("spiffe://mesh.local/x", Code::InvalidArgument, "spiffe://"),

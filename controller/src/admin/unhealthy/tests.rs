@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::model::testing::TestLog;
+use controller_model::testing::TestLog;
 
 fn service(name: &str) -> String {
     format!(

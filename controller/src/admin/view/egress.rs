@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 
 use super::{ObjectView, routes::condition_json};
-use crate::model::kinds::backend_tls_policy::TrustedRoots;
-use crate::model::policies::egress::ExternalTarget;
-use crate::model::references::{conditions::Condition, egress::tls_policy_conditions};
-use crate::model::{Mesh, Name};
+use controller_model::kinds::backend_tls_policy::TrustedRoots;
+use controller_model::policies::egress::ExternalTarget;
+use controller_model::references::{conditions::Condition, egress::tls_policy_conditions};
+use controller_model::{Mesh, Name};
 
 pub(super) fn external_service_view(mesh: &Mesh, name: &Name) -> Option<ObjectView> {
     let entry = mesh.external_services().get(name)?;

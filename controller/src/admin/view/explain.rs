@@ -2,9 +2,9 @@
 
 use xds_api::maille::v1::{ExplainResponse, FieldSchema};
 
-use crate::manifest::reference;
-use crate::manifest::schema::{self, Field, Presence, Shape};
-use crate::model::Kind;
+use controller_model::Kind;
+use controller_model::manifest::reference;
+use controller_model::manifest::schema::{self, Field, Presence, Shape};
 
 /// Describes every field of a kind.
 pub(in crate::admin) fn explain(kind: Kind) -> ExplainResponse {

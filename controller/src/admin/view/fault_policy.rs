@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use super::{ObjectView, routes::condition_json};
-use crate::model::kinds::fault_policy::AbortFault;
-use crate::model::references::{self, conditions::Condition};
-use crate::model::{Kind, Mesh, Name, ObjectKey};
+use controller_model::kinds::fault_policy::AbortFault;
+use controller_model::references::{self, conditions::Condition};
+use controller_model::{Kind, Mesh, Name, ObjectKey};
 
 pub(super) fn fault_policy_view(mesh: &Mesh, name: &Name) -> Option<ObjectView> {
     let entry = mesh.fault_policies().get(name)?;

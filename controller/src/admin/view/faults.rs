@@ -6,11 +6,11 @@ use xds_api::generated::maille::v1 as api;
 use xds_api::node::PROTECTION_LEVEL;
 
 use super::object_view;
-use crate::capabilities::{Audience, unusable_authentication};
-use crate::identity::now;
-use crate::model::kinds::backend_tls_policy::{BackendTlsPolicy, TrustedRoots};
-use crate::model::references;
-use crate::model::{AnyObject, Kind, Mesh, ObjectKey, gateway::Resolver};
+use controller_capabilities::{Audience, unusable_authentication};
+use controller_core::identity::now;
+use controller_model::kinds::backend_tls_policy::{BackendTlsPolicy, TrustedRoots};
+use controller_model::references;
+use controller_model::{AnyObject, Kind, Mesh, ObjectKey, gateway::Resolver};
 
 /// Returns the most serious fault of each visible object. Those that fail traffic are first.
 pub(in crate::admin) fn object_faults(

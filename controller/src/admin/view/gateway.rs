@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 
 use super::{ObjectView, routes::condition_json};
-use crate::model::gateway::{ResolvedGateway, Resolver, class_conditions};
-use crate::model::kinds::gateway::GATEWAY_GROUP;
-use crate::model::references::conditions::Condition;
-use crate::model::{Kind, Mesh, Name, ObjectKey};
+use controller_model::gateway::{ResolvedGateway, Resolver, class_conditions};
+use controller_model::kinds::gateway::GATEWAY_GROUP;
+use controller_model::references::conditions::Condition;
+use controller_model::{Kind, Mesh, Name, ObjectKey};
 
 pub(super) fn gateway_view(gateways: &mut Resolver<'_>, name: &Name) -> Option<ObjectView> {
     let (mesh, key) = (gateways.mesh(), ObjectKey::new(Kind::Gateway, name.clone()));

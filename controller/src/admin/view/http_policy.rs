@@ -3,8 +3,8 @@
 use serde_json::json;
 
 use super::{ObjectView, routes::condition_json};
-use crate::model::references::{self, conditions::Condition};
-use crate::model::{Kind, Mesh, Name, ObjectKey};
+use controller_model::references::{self, conditions::Condition};
+use controller_model::{Kind, Mesh, Name, ObjectKey};
 
 pub(super) fn http_policy_view(mesh: &Mesh, name: &Name) -> Option<ObjectView> {
     let entry = mesh.http_policies().get(name)?;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use crate::model::kinds::{Metadata, Object, WorkloadSpec};
-use crate::model::mesh::{StoredObject, settings_name};
-use crate::model::{InstanceEntry, Kind, Mesh, Name};
-use crate::model::{kinds::ServiceImportSpec, peering::imported_name};
+use controller_model::kinds::{Metadata, Object, WorkloadSpec};
+use controller_model::mesh::{StoredObject, settings_name};
+use controller_model::{InstanceEntry, Kind, Mesh, Name};
+use controller_model::{kinds::ServiceImportSpec, peering::imported_name};
 
 use super::settings;
 

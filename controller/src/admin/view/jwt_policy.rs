@@ -3,9 +3,9 @@
 use serde_json::json;
 
 use super::{ObjectView, routes::condition_json};
-use crate::model::kinds::policy_target::AttachedPolicy;
-use crate::model::references::{self, conditions::Condition};
-use crate::model::{Kind, Mesh, Name, ObjectKey};
+use controller_model::kinds::policy_target::AttachedPolicy;
+use controller_model::references::{self, conditions::Condition};
+use controller_model::{Kind, Mesh, Name, ObjectKey};
 
 pub(super) fn jwt_policy_view(mesh: &Mesh, name: &Name) -> Option<ObjectView> {
     let entry = mesh.jwt_policies().get(name)?;

@@ -5,9 +5,9 @@ use serde_json::{Value, json};
 use xds_api::maille::v1::ExportedService;
 
 use super::{ObjectView, routes::condition_json};
-use crate::model::peering::import_name;
-use crate::model::references::{self, conditions::Condition};
-use crate::model::{Health, Kind, Mesh, Name, ObjectKey};
+use controller_model::peering::import_name;
+use controller_model::references::{self, conditions::Condition};
+use controller_model::{Health, Kind, Mesh, Name, ObjectKey};
 
 pub(super) fn peering_view(mesh: &Mesh, name: &Name) -> Option<ObjectView> {
     let entry = mesh.peerings().get(name)?;

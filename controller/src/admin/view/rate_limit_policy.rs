@@ -3,10 +3,10 @@
 use serde_json::json;
 
 use super::{ObjectView, routes::condition_json};
-use crate::model::kinds::policy_target::AttachedPolicy;
-use crate::model::kinds::rate_limit_policy::{KeyedLimit, RateUnit};
-use crate::model::references::{self, conditions::Condition};
-use crate::model::{Kind, Mesh, Name, ObjectKey};
+use controller_model::kinds::policy_target::AttachedPolicy;
+use controller_model::kinds::rate_limit_policy::{KeyedLimit, RateUnit};
+use controller_model::references::{self, conditions::Condition};
+use controller_model::{Kind, Mesh, Name, ObjectKey};
 
 pub(super) fn rate_limit_policy_view(mesh: &Mesh, name: &Name) -> Option<ObjectView> {
     let entry = mesh.rate_limit_policies().get(name)?;

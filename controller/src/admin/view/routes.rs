@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::ObjectView;
-use crate::model::{
+use controller_model::{
     Kind, Name, ObjectKey,
     gateway::{self, Resolver},
     kinds::route::{BackendRef, ParentRef},

@@ -4,8 +4,8 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value, json};
 
 use super::ObjectView;
-use crate::model::kinds::secret::parse_roots;
-use crate::model::{AnyObject, Mesh, Name};
+use controller_model::kinds::secret::parse_roots;
+use controller_model::{AnyObject, Mesh, Name};
 
 /// Returns the manifest of a Secret or a ConfigMap. It is built from the public fields, never from
 /// the stored JSON.

@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use super::ObjectView;
-use crate::model::kinds::{Duration, MeshSettingsSpec, TraceSampling};
-use crate::model::{Mesh, services::vip};
-use crate::xds;
+use controller_model::kinds::{Duration, MeshSettingsSpec, TraceSampling};
+use controller_model::{Mesh, services::vip};
+use controller_xds as xds;
 
 pub(super) fn settings_view(mesh: &Mesh) -> ObjectView {
     let defaults = MeshSettingsSpec::default();

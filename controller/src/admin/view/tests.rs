@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::model::Command;
-use crate::model::testing::{TestLog, instance, observe::user_settings, service};
+use controller_model::Command;
+use controller_model::testing::{TestLog, instance, observe::user_settings, service};
 
 const POLICY: &str = "apiVersion: maille.dev/v1alpha1\nkind: TrafficPolicy\nmetadata: {name: web}\nspec: {targetRef: {name: web}, connectTimeout: 2s}\n";
 const ROUTE: &str = "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: web}\nspec: {parentRefs: [{kind: Service, name: web}], rules: [{filters: [{type: URLRewrite, urlRewrite: {hostname: other.test}}], backendRefs: [{name: web, port: 80}]}]}\n";

@@ -48,7 +48,7 @@ pub(in crate::app) enum Command {
     ///
     /// Reads YAML or JSON from standard input and writes the result to standard output. Only
     /// `injection` and `trustDomain` of the configuration file are used.
-    #[command(after_long_help = crate::admission::settings_help())]
+    #[command(after_long_help = controller_admission::settings_help())]
     Inject(ConfigArgs),
     /// Remove injected sidecars from workload manifests
     ///

@@ -10,12 +10,12 @@ use super::{block_on, inject, inspect, print, recover, restore};
 use crate::app::controller;
 use crate::app::signals::Signals;
 use crate::app::{AppError, RaftOptions};
-use crate::config::Config;
-use crate::k8s;
-use crate::security::peer_ca;
-use crate::security::peer_ca::{AdminCertificateSpec, AdminGrant, Role};
-use crate::util::telemetry;
-use crate::util::telemetry::LogFormat;
+use controller_core::config::Config;
+use controller_core::security::peer_ca;
+use controller_core::security::peer_ca::{AdminCertificateSpec, AdminGrant, Role};
+use controller_core::util::telemetry;
+use controller_core::util::telemetry::LogFormat;
+use controller_k8s as k8s;
 
 pub(in crate::app) fn dispatch(command: Command) -> Result<(), AppError> {
     match command {

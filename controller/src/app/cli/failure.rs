@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::admission::{InjectFileError, SettingError};
-use crate::config::ConfigError;
-use crate::identity::TrustBootstrapError;
-use crate::security::peer_ca::{InitError, SecretsError};
-use crate::util::supervise::CriticalTaskExit;
+use controller_admission::{InjectFileError, SettingError};
+use controller_core::config::ConfigError;
+use controller_core::identity::TrustBootstrapError;
+use controller_core::security::peer_ca::{InitError, SecretsError};
+use controller_core::util::supervise::CriticalTaskExit;
 use xds_api::join_token::JoinTokenError;
 
 pub(in crate::app) type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -30,7 +30,7 @@ pub enum AppError {
     #[error("cannot write the man pages")]
     ManPages(#[source] io::Error),
     #[error("cannot set up logging")]
-    Log(#[from] crate::util::telemetry::LogError),
+    Log(#[from] controller_core::util::telemetry::LogError),
     #[error("cannot use the secrets")]
     Secrets(#[from] SecretsError),
     #[error("cannot fetch the secrets with the join token")]
@@ -43,11 +43,11 @@ pub enum AppError {
     },
     /// The Kubernetes API cannot be reached.
     #[error("cannot watch Kubernetes")]
-    Kubernetes(#[from] crate::k8s::K8sClientError),
+    Kubernetes(#[from] controller_k8s::K8sClientError),
     #[error("cannot set up the secrets in Kubernetes")]
-    KubernetesSecrets(#[from] crate::k8s::EnsureSecretsError),
+    KubernetesSecrets(#[from] controller_k8s::EnsureSecretsError),
     #[error(transparent)]
-    BundleCertificate(#[from] crate::identity::bundle_endpoint::CertificateFileError),
+    BundleCertificate(#[from] controller_core::identity::bundle_endpoint::CertificateFileError),
     #[error(transparent)]
     Init(#[from] InitError),
     #[error("the `injection` section of the configuration is invalid:\n{}", indented_lines(.0))]
@@ -121,7 +121,7 @@ impl AppError {
     /// Returns the exit code, as documented in `EXIT_CODES`.
     pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(match self {
-            Self::Log(crate::util::telemetry::LogError::Thread(_)) => 1,
+            Self::Log(controller_core::util::telemetry::LogError::Thread(_)) => 1,
             Self::Config(_)
             | Self::Log(_)
             | Self::TrustDomain { .. }

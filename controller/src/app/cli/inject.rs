@@ -2,9 +2,11 @@
 //! stderr.
 
 use super::arguments::ConfigArgs;
-use crate::admission::{InjectFileError, InjectionReport, Injector, inject_file, uninject_file};
 use crate::app::AppError;
-use crate::config::InjectionConfig;
+use controller_admission::{
+    InjectFileError, InjectionReport, Injector, inject_file, uninject_file,
+};
+use controller_core::config::InjectionConfig;
 
 pub(in crate::app) fn inject(arguments: &ConfigArgs) -> Result<(), AppError> {
     let (trust_domain, injection) = InjectionConfig::load(&arguments.config)?;

@@ -9,8 +9,8 @@ use serde::Serialize;
 
 use super::arguments::Output;
 use crate::app::AppError;
-use crate::model::{Kind, State};
-use crate::store::snapshot::SnapshotFile;
+use controller_model::{Kind, State};
+use controller_store::snapshot::SnapshotFile;
 
 #[derive(Debug, Serialize)]
 struct SnapshotSummary {

@@ -12,11 +12,11 @@ use crate::app::controller::check_trust_domain;
 use crate::app::start::consensus::{self, directory_error};
 use crate::app::start::hardening;
 use crate::app::{AppError, RaftOptions};
-use crate::config::Config;
-use crate::model::{Kind, State};
-use crate::raft::RecoverySource;
-use crate::security::peer_ca::{ClusterSecrets, PeerTls};
-use crate::store::log;
+use controller_core::config::Config;
+use controller_core::security::peer_ca::{ClusterSecrets, PeerTls};
+use controller_model::{Kind, State};
+use controller_raft::RecoverySource;
+use controller_store::log;
 
 /// Describes the recovery, performs it if `yes` is set, and returns the text to print.
 pub(in crate::app) fn recover(config: &Config, yes: bool) -> Result<String, AppError> {

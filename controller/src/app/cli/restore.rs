@@ -8,10 +8,10 @@ use std::path::Path;
 use crate::app::AppError;
 use crate::app::controller::check_trust_domain;
 use crate::app::start::{consensus, hardening};
-use crate::config::Config;
-use crate::identity::{self, Keyring};
-use crate::model::State;
-use crate::security::peer_ca::ClusterSecrets;
+use controller_core::config::Config;
+use controller_core::identity::{self, Keyring};
+use controller_core::security::peer_ca::ClusterSecrets;
+use controller_model::State;
 
 const STDIN_PATH: &str = "-";
 
@@ -78,7 +78,7 @@ fn restore_from(config: &Config, snapshot: &Path) -> Result<(), AppError> {
             )
         })
     };
-    let restored = crate::raft::restore(&config.data_dir, snapshot, &cluster, address, check)
+    let restored = controller_raft::restore(&config.data_dir, snapshot, &cluster, address, check)
         .map_err(consensus::start_error)?;
     eprintln!(
         "restored {} of cluster {} into {} as cluster {cluster}: mesh index {}, incarnation {}",

@@ -12,29 +12,29 @@ use crate::admin::{
     self, AdminBackends, AdminListeners, AdminService, AdminServices, Authenticator,
     ClientStatusService, MeshObjects, RaftClusterBackend,
 };
-use crate::admission::Injector;
 use crate::app::gauges::AlertGauges;
 use crate::app::{AppError, readiness};
-use crate::config::{Config, ExternalCaConfig, SignerConfig};
-use crate::consensus::Consensus;
 use crate::fleet::{self, ClusterClients, LocalClients};
-use crate::identity::{
+use controller_admission::Injector;
+use controller_core::config::{Config, ExternalCaConfig, SignerConfig};
+use controller_core::consensus::Consensus;
+use controller_core::identity::{
     Authority, AuthoritySettings, ExternalCa, Keyring, ServerTls, TokenReviewer, VaultSigner,
     bundle_endpoint,
 };
-use crate::k8s::{
+use controller_core::registration::{Leases, RegistrationService};
+use controller_core::security::audit::Audit;
+use controller_core::security::peer_ca;
+use controller_core::security::peer_ca::{K8sRbac, Kek};
+use controller_core::traffic::Traffic;
+use controller_core::util::health::Readiness;
+use controller_core::util::supervise::Stage;
+use controller_core::util::telemetry::Metrics;
+use controller_k8s::{
     AccessReviewer, CertManagerSigner, Client, GatewaySupport, K8sSyncMetrics, K8sSyncer,
     K8sTokenReviewer, ResourcePolicies,
 };
-use crate::registration::{Leases, RegistrationService};
-use crate::security::audit::Audit;
-use crate::security::peer_ca;
-use crate::security::peer_ca::{K8sRbac, Kek};
-use crate::traffic::Traffic;
-use crate::util::health::Readiness;
-use crate::util::supervise::Stage;
-use crate::util::telemetry::Metrics;
-use crate::xds::{LoadReportService, XdsServer};
+use controller_xds::{LoadReportService, XdsServer};
 
 /// The dependencies shared by all components.
 pub(in crate::app) struct AppContext {

@@ -9,15 +9,15 @@ use tracing::error;
 
 use crate::app::cli::failure::BoxError;
 use crate::app::{AppError, RaftOptions};
-use crate::config::Config;
-use crate::raft::{AdvertisedAddresses, Raft, RaftError, RaftSettings};
-use crate::security::peer_ca::{ClusterSecrets, PeerTls};
-use crate::store::StoreError;
-use crate::store::directory::DataDirectory;
-use crate::store::file_system::Disk;
-use crate::store::log::OnFailure;
-use crate::util::clock;
-use crate::util::supervise::Supervisor;
+use controller_core::config::Config;
+use controller_core::security::peer_ca::{ClusterSecrets, PeerTls};
+use controller_core::util::clock;
+use controller_core::util::supervise::Supervisor;
+use controller_raft::{AdvertisedAddresses, Raft, RaftError, RaftSettings};
+use controller_store::StoreError;
+use controller_store::directory::DataDirectory;
+use controller_store::file_system::Disk;
+use controller_store::log::OnFailure;
 
 /// As documented in `app::EXIT_CODES`.
 const EXIT_REFUSED: i32 = 3;
@@ -166,7 +166,7 @@ pub(in crate::app) fn start_error(failure: RaftError) -> AppError {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::store::directory::DirectoryMembership;
+    use controller_store::directory::DirectoryMembership;
 
     #[test]
     fn member_starts_without_its_join_token() {

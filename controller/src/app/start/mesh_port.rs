@@ -8,12 +8,12 @@ use tokio::net::TcpListener;
 
 use super::components::AppContext;
 use crate::peering::ForeignGuard;
-use crate::security::audit::Audit;
-use crate::security::tls;
-use crate::security::tls::{AcceptLimits, Http2Limits};
-use crate::util::quota::Quota;
-use crate::util::supervise::Stage;
-use crate::xds::DiscoveryService;
+use controller_core::security::audit::Audit;
+use controller_core::security::tls;
+use controller_core::security::tls::{AcceptLimits, Http2Limits};
+use controller_core::util::quota::Quota;
+use controller_core::util::supervise::Stage;
+use controller_xds::DiscoveryService;
 
 /// The limit on concurrent handshakes. A whole mesh reconnects after a controller dies.
 const MAX_HANDSHAKES: usize = 64;

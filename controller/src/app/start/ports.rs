@@ -7,7 +7,7 @@ use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use tokio::net::TcpListener;
 
 use crate::app::AppError;
-use crate::config::Config;
+use controller_core::config::Config;
 
 /// The listen backlog, which absorbs bursts of connections.
 const BACKLOG: i32 = 1024;

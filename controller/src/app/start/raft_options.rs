@@ -1,6 +1,6 @@
 //! Raft options that are not exposed in the configuration.
 
-use crate::raft::{OpenLog, Timing};
+use controller_raft::{OpenLog, Timing};
 
 /// Raft's timing and log implementation. Production uses the default; consensus tests substitute
 /// faulty ones to show that the tests can fail.

@@ -6,10 +6,10 @@ use xds_api::join_token::JoinToken;
 
 use super::consensus;
 use crate::app::AppError;
-use crate::config::Config;
-use crate::identity;
-use crate::security::peer_ca;
-use crate::security::peer_ca::{ClusterSecrets, SecretsError};
+use controller_core::config::Config;
+use controller_core::identity;
+use controller_core::security::peer_ca;
+use controller_core::security::peer_ca::{ClusterSecrets, SecretsError};
 
 pub(in crate::app) async fn load_or_fetch(config: &Config) -> Result<ClusterSecrets, AppError> {
     let loaded = ClusterSecrets::load(&config.secrets);

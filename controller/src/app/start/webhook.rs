@@ -1,8 +1,8 @@
 //! Starts the admission webhook and the reconcilers that register it with the API server.
 
-use crate::identity::KeySealer;
-use crate::k8s::{K8sTokenReviewer, NodeApi};
 use crate::node::{NodeBackends, NodeService};
+use controller_core::identity::KeySealer;
+use controller_k8s::{K8sTokenReviewer, NodeApi};
 use std::net::IpAddr;
 use std::sync::Arc;
 use tonic::service::Routes;
@@ -10,14 +10,14 @@ use tonic::service::Routes;
 use tokio::net::TcpListener;
 
 use super::components::AppContext;
-use crate::admission::{
+use crate::app::AppError;
+use controller_admission::{
     AdmissionMetrics, AdmissionServer, Injector, MeshView, start_detachment_events,
 };
-use crate::app::AppError;
-use crate::config::Config;
-use crate::identity::ServerTls;
-use crate::k8s::{self, AckSource, Client, NamespaceCache, ResourcePolicies};
-use crate::util::supervise::Stage;
+use controller_core::config::Config;
+use controller_core::identity::ServerTls;
+use controller_core::util::supervise::Stage;
+use controller_k8s::{self as k8s, AckSource, Client, NamespaceCache, ResourcePolicies};
 
 /// A pod's resolver configuration.
 const RESOLV_CONF: &str = "/etc/resolv.conf";

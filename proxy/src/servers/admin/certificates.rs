@@ -1,8 +1,8 @@
 //! The `/certificates` page: public details of the current certificate and the trust roots.
 
-use crate::control_plane::identity::{Credentials, trust_domain};
 use aws_lc_rs::digest::{SHA256, digest};
 use jiff::Timestamp;
+use proxy_control::identity::{Credentials, trust_domain};
 use serde_json::{Value, json};
 use x509_parser::prelude::{FromDer, X509Certificate};
 

@@ -1,6 +1,5 @@
 //! Scrapes the statistics of the agent's Envoy, on every scrape of the agent.
 
-use crate::telemetry::metrics::{Metrics, envoy_stats_path, parse_envoy_stats};
 use ::http::{Request, header};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::body::Bytes;
@@ -9,6 +8,7 @@ use hyper_util::rt::TokioIo;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
+use proxy_core::telemetry::metrics::{Metrics, envoy_stats_path, parse_envoy_stats};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpStream;

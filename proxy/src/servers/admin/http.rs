@@ -1,17 +1,17 @@
 //! The minimal HTTP server behind the admin and metrics ports.
 
 use super::pages::{Admin, AdminScope, text};
-use crate::config::BindAddress;
-use crate::util::handover::{Handover, PortScope};
-use crate::util::net;
-use crate::util::net::{SockDiag, SocketOwner, is_trusted_uid};
-use crate::util::supervise::Tasks;
 use ::http::{Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use proxy_core::config::BindAddress;
+use proxy_core::util::handover::{Handover, PortScope};
+use proxy_core::util::net;
+use proxy_core::util::net::{SockDiag, SocketOwner, is_trusted_uid};
+use proxy_core::util::supervise::Tasks;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -166,7 +166,7 @@ pub(super) async fn serve_request(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::chown_socket;
+    use proxy_core::testing::chown_socket;
     use std::net::{TcpListener, TcpStream};
 
     #[test]

@@ -2,18 +2,18 @@
 
 use super::certificates::certificates;
 use super::envoy::EnvoyScraper;
-use crate::control_plane::health::{ContainerProbes, ProbeFailure};
-use crate::control_plane::identity::Identity;
-use crate::model::snapshot::DestinationResolver;
-use crate::telemetry::logging::LogLevel;
-use crate::telemetry::metrics::Metrics;
-use crate::util::drain::DrainRequest;
-use crate::util::supervise::Readiness;
 use crate::xds::XdsHandle;
 use ::http::request::Parts;
 use ::http::{Method, Response, header};
 use http_body_util::Full;
 use hyper::body::Bytes;
+use proxy_control::health::{ContainerProbes, ProbeFailure};
+use proxy_control::identity::Identity;
+use proxy_core::telemetry::logging::LogLevel;
+use proxy_core::telemetry::metrics::Metrics;
+use proxy_core::util::drain::DrainRequest;
+use proxy_core::util::supervise::Readiness;
+use proxy_rules::snapshot::DestinationResolver;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use xds_api::runtime::exposition::negotiate;

@@ -3,15 +3,15 @@
 
 use super::http::serve_request;
 use super::pages::{Admin, AdminScope, AdminWorkload, AdminWorkloads};
-use crate::control_plane::health::ContainerProbes;
-use crate::telemetry::logging;
-use crate::telemetry::metrics::Metrics;
-use crate::testing::apps::TEST_TIMEOUT;
-use crate::util::drain::DrainRequest;
-use crate::util::supervise::Readiness;
 use crate::xds::tests::Fixture;
 use ::http::Request;
 use http_body_util::BodyExt;
+use proxy_control::health::ContainerProbes;
+use proxy_core::telemetry::logging;
+use proxy_core::telemetry::metrics::Metrics;
+use proxy_core::testing::apps::TEST_TIMEOUT;
+use proxy_core::util::drain::DrainRequest;
+use proxy_core::util::supervise::Readiness;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;

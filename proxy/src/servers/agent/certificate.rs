@@ -1,6 +1,6 @@
 //! The workload's certificate, encoded as PEM and as an SDS resource.
 
-use crate::control_plane::identity::Credentials;
+use proxy_control::identity::Credentials;
 use rustls::pki_types::CertificateDer;
 use xds_api::envoy::config::core::v3::DataSource;
 use xds_api::envoy::config::core::v3::data_source::Specifier;
@@ -51,8 +51,8 @@ fn certificates(chain: &[CertificateDer<'_>]) -> String {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::control_plane::testing::TestCa;
-    use crate::model::testing::spiffe;
+    use proxy_control::testing::TestCa;
+    use proxy_rules::testing::spiffe;
     use rustls::pki_types::PrivateKeyDer;
     use rustls::pki_types::pem::PemObject;
 

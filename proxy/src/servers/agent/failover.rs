@@ -3,13 +3,13 @@
 
 use super::replay::{ReplayBody, ReplayBuffer};
 use super::upstream::{ControllerConnection, RECONNECT_BACKOFF, RelayUpstream};
-use crate::config::HostPort;
-use crate::control_plane::identity::Identity;
-use crate::telemetry::logging::describe;
 use ::http::request::Parts;
 use ::http::uri::{PathAndQuery, Scheme};
 use ::http::{Request, Response, Uri};
 use hyper::body::Incoming;
+use proxy_control::identity::Identity;
+use proxy_core::config::HostPort;
+use proxy_core::telemetry::logging::describe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

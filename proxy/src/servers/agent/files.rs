@@ -4,10 +4,10 @@
 //! updates them atomically, as Kubernetes does for a volume.
 
 use super::certificate;
-use crate::control_plane::identity::Credentials;
-use crate::util::files::{FileError, io_error, write_private};
-use crate::util::supervise::ReadinessGuard;
 use aws_lc_rs::digest::{Context, SHA256};
+use proxy_control::identity::Credentials;
+use proxy_core::util::files::{FileError, io_error, write_private};
+use proxy_core::util::supervise::ReadinessGuard;
 use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, symlink};
@@ -45,7 +45,7 @@ impl CertificateFiles {
 
     /// Writes a generation and switches to it atomically.
     pub(crate) fn write(&self, credentials: &Credentials) -> Result<(), FileError> {
-        crate::util::files::ensure_private_directory(&self.directory)?;
+        proxy_core::util::files::ensure_private_directory(&self.directory)?;
         let chain = certificate::chain(credentials);
         let key = certificate::key(credentials);
         let roots = certificate::roots(credentials);
@@ -124,8 +124,8 @@ impl CertificateFiles {
         for (file, text) in files {
             write_private(&directory.join(file), text.as_bytes())?;
         }
-        crate::util::files::sync_directory(&directory.join(KEY))?;
-        crate::util::files::sync_directory(&directory)
+        proxy_core::util::files::sync_directory(&directory.join(KEY))?;
+        proxy_core::util::files::sync_directory(&directory)
     }
 
     /// Atomically points a symlink at `target`, unless it already points there.
@@ -135,7 +135,7 @@ impl CertificateFiles {
             return Ok(());
         }
         let temp_link = self.path(&format!("..new-{name}"));
-        crate::util::files::remove(&temp_link)?;
+        proxy_core::util::files::remove(&temp_link)?;
         symlink(target, &temp_link).map_err(io_error("create symlink", &temp_link))?;
         fs::rename(&temp_link, &path).map_err(io_error("replace", &path))
     }
@@ -170,10 +170,10 @@ fn generation(files: &[(&str, &String)]) -> String {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::control_plane::testing::{TestCa, stall_disk};
-    use crate::model::testing::spiffe;
-    use crate::util::supervise::Readiness;
     use futures_util::FutureExt;
+    use proxy_control::testing::{TestCa, stall_disk};
+    use proxy_core::util::supervise::Readiness;
+    use proxy_rules::testing::spiffe;
     use std::os::unix::fs::MetadataExt;
     use std::pin::pin;
 

@@ -1,8 +1,8 @@
 //! A port on 127.0.0.1 for gRPC libraries that cannot use an abstract socket. It admits the same
 //! users as the socket, by asking the kernel who owns the client's end of each connection.
 
-use crate::util::net;
-use crate::util::net::{SockDiag, SocketOwner, is_trusted_uid};
+use proxy_core::util::net;
+use proxy_core::util::net::{SockDiag, SocketOwner, is_trusted_uid};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use tokio::net::{TcpListener, TcpStream};
@@ -76,8 +76,8 @@ impl LoopbackListener {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::chown_socket;
-    use crate::testing::free_address;
+    use proxy_core::testing::chown_socket;
+    use proxy_core::testing::free_address;
 
     #[tokio::test]
     async fn accepts_own_user_but_not_other_users_or_closed_sockets() {

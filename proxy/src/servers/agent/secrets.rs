@@ -3,8 +3,8 @@
 
 use super::certificate::{self, SECRET_NAME};
 use super::sotw;
-use crate::control_plane::identity::Credentials;
 use futures_util::stream::unfold;
+use proxy_control::identity::Credentials;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_stream::Stream;

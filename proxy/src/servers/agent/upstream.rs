@@ -3,18 +3,18 @@
 
 use super::relay::{CONNECTION_WINDOW, STREAM_WINDOW};
 use super::replay::ReplayBody;
-use crate::config::HostPort;
-use crate::control_plane::controllers::{
-    Controllers, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, SocketError, dial,
-};
-use crate::control_plane::identity::Credentials;
-use crate::control_plane::registration::RegistrationState;
 use crate::servers::executor::SupervisedExecutor;
-use crate::telemetry::logging::describe;
-use crate::util::log_throttle::LogThrottle;
-use crate::util::supervise::Tasks;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use proxy_control::controllers::{
+    Controllers, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, SocketError, dial,
+};
+use proxy_control::identity::Credentials;
+use proxy_control::registration::RegistrationState;
+use proxy_core::config::HostPort;
+use proxy_core::telemetry::logging::describe;
+use proxy_core::util::log_throttle::LogThrottle;
+use proxy_core::util::supervise::Tasks;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
@@ -265,11 +265,11 @@ impl RelayUpstream {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::control_plane::testing::TestCa;
-    use crate::model::testing::spiffe;
-    use crate::testing::LogCapture;
-    use crate::testing::free_address;
-    use crate::util::supervise::tasks;
+    use proxy_control::testing::TestCa;
+    use proxy_core::testing::LogCapture;
+    use proxy_core::testing::free_address;
+    use proxy_core::util::supervise::tasks;
+    use proxy_rules::testing::spiffe;
     use tracing::Level;
 
     #[tokio::test]

@@ -1,11 +1,11 @@
 //! DNS query parsing and response encoding, without IO.
 
-use crate::model::snapshot::Host;
 use hickory_proto::op::{Edns, Header, Message, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::rdata::opt::EdnsCode;
 use hickory_proto::rr::rdata::{A, AAAA, PTR, SOA};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
+use proxy_rules::snapshot::Host;
 use std::net::IpAddr;
 use xds_api::peering::IMPORT_SUFFIX;
 

@@ -2,17 +2,17 @@
 
 use super::message::{DnsLookup, DnsQuery, QueryTarget, parse_query};
 use super::{DnsMetrics, QueryOutcome};
-use crate::config::BindAddress;
-use crate::model::snapshot::{DestinationResolver, Host};
-use crate::telemetry::metrics::Metrics;
-use crate::util::dns_client::DnsUpstreams;
-use crate::util::net;
-use crate::util::net::FdStore;
-use crate::util::supervise::Tasks;
 use crate::xds::{XdsHandle, XdsLookup};
 use futures_util::StreamExt;
 use futures_util::stream::{self, FuturesUnordered};
 use ipnet::IpNet;
+use proxy_core::config::BindAddress;
+use proxy_core::telemetry::metrics::Metrics;
+use proxy_core::util::dns_client::DnsUpstreams;
+use proxy_core::util::net;
+use proxy_core::util::net::FdStore;
+use proxy_core::util::supervise::Tasks;
+use proxy_rules::snapshot::{DestinationResolver, Host};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
@@ -332,8 +332,8 @@ async fn resolve_any(clients: Vec<&XdsHandle>, name: &str) -> XdsLookup<Arc<Host
 mod tests {
     use super::super::DnsLabels;
     use super::*;
-    use crate::testing::eventually;
-    use crate::util::supervise::tasks;
+    use proxy_core::testing::eventually;
+    use proxy_core::util::supervise::tasks;
 
     /// An A query for `a`.
     const EXTERNAL_QUERY: &[u8] = b"\0\x01\x01\0\0\x01\0\0\0\0\0\0\x01a\0\0\x01\0\x01";

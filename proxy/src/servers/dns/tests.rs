@@ -3,20 +3,20 @@
 
 use super::message::{DnsLookup, QueryTarget, parse_query};
 use super::start;
-use crate::config::BindAddress;
-use crate::model::snapshot::{DestinationResolver, Host};
-use crate::telemetry::metrics::Metrics;
-use crate::testing::eventually;
-use crate::testing::free_address;
-use crate::util::dns_client::DnsUpstreams;
-use crate::util::net::FdStore;
-use crate::util::supervise::{Tasks, tasks};
 use crate::xds::tests::{Fixture, host};
 use crate::xds::{XdsHandle, XdsLookup};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::opt::{EdnsCode, EdnsOption};
 use hickory_proto::rr::{DNSClass, Name, RecordType};
 use ipnet::IpNet;
+use proxy_core::config::BindAddress;
+use proxy_core::telemetry::metrics::Metrics;
+use proxy_core::testing::eventually;
+use proxy_core::testing::free_address;
+use proxy_core::util::dns_client::DnsUpstreams;
+use proxy_core::util::net::FdStore;
+use proxy_core::util::supervise::{Tasks, tasks};
+use proxy_rules::snapshot::{DestinationResolver, Host};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -1,11 +1,11 @@
 //! The RPCs of the Workload API. Each stream sends the complete state, and again after a change.
 
 use super::messages::{JwtBundlesResponse, X509BundlesResponse, X509Svid, X509SvidResponse};
-use crate::control_plane::identity::{ApplicationCertificate, Credentials, now, trust_domain};
-use crate::model::snapshot::Snapshot;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use hyper::body::Incoming;
+use proxy_control::identity::{ApplicationCertificate, Credentials, now, trust_domain};
+use proxy_rules::snapshot::Snapshot;
 use std::collections::BTreeMap;
 use std::future::{Ready, ready};
 use std::sync::Arc;

@@ -2,11 +2,11 @@
 //! in the data directory.
 
 use super::keys::{LoadedKey, load_key};
-use crate::config::KeyStorage;
-use crate::util::handover::Handover;
 use crate::xds::key_file::{EncodedKeys, StoredKeys};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use proxy_core::config::KeyStorage;
+use proxy_core::util::handover::Handover;
 use std::path::Path;
 use std::sync::Arc;
 

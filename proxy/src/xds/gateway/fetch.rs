@@ -3,8 +3,8 @@
 
 use super::backup::KeyBackup;
 use super::keys::{LoadedKey, load_key};
-use crate::control_plane::controllers::call_with_timeout;
 use futures_util::future::BoxFuture;
+use proxy_control::controllers::call_with_timeout;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

@@ -1,6 +1,6 @@
 //! The private keys of a Gateway's certificates.
 
-use crate::model::snapshot::{Gateway, GatewayCertificate};
+use proxy_rules::snapshot::{Gateway, GatewayCertificate};
 use rustls::InconsistentKeys;
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::sign::{CertifiedKey, SigningKey};

@@ -7,9 +7,9 @@
 
 use super::backup::KeyBackup;
 use super::keys::{KeyStore, LoadedKey};
-use crate::model::snapshot::{Gateway, GatewaySnapshot, ListenerProtocol, Shard, Snapshot};
-use crate::model::translate::ResourceValue;
 use crate::xds::publish::{Key, SnapshotBuilder};
+use proxy_rules::snapshot::{Gateway, GatewaySnapshot, ListenerProtocol, Shard, Snapshot};
+use proxy_rules::translate::ResourceValue;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use xds_api::gateway::{SHARDS, listener_name};

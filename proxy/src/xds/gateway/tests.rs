@@ -4,16 +4,16 @@
 use super::fetch::KeyFetcher;
 use super::keys::load_key;
 use super::{GatewayState, GatewayStream};
-use crate::control_plane::controllers::connect;
-use crate::control_plane::testing::{TestCa, serve};
-use crate::model::snapshot::GatewayPorts;
-use crate::model::testing::spiffe;
 use crate::xds::state::XdsState;
 use crate::xds::tests::{
     GATEWAY, any, cluster, endpoints, gateway_listener, gateway_resource, gateway_shard,
 };
 use bytes::Bytes;
 use futures_util::FutureExt;
+use proxy_control::controllers::connect;
+use proxy_control::testing::{TestCa, serve};
+use proxy_rules::snapshot::GatewayPorts;
+use proxy_rules::testing::spiffe;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use tonic::service::Routes;

@@ -11898,7 +11898,7 @@ impl ::prost::Name for Envelope {
         "type.googleapis.com/maille.v1.Envelope".into()
     }
 }
-/// `payload` is the versioned Raft message; see `controller/src/raft/transport/wire.rs`.
+/// `payload` is the versioned Raft message; see `controller/raft/src/transport/wire.rs`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftMessage {
     #[prost(message, optional, tag = "1")]

@@ -55,7 +55,7 @@ async fn a_peering_lists_the_exports_that_it_begins_to_share() {
 impl Fixture {
     fn set_level(&self) {
         let level = xds_api::node::LEVEL;
-        let command = Command::SetLevel(crate::model::command::SetLevel { level });
+        let command = Command::SetLevel(controller_model::command::SetLevel { level });
         self.consensus.write(command);
     }
 }

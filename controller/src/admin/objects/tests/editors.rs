@@ -1,8 +1,8 @@
 //! Tests of what the editor of one namespace can do to the others.
 
 use super::*;
-use crate::model::command::SetLevel;
-use crate::model::testing::upgrade::member;
+use controller_model::command::SetLevel;
+use controller_model::testing::upgrade::member;
 
 fn at_level(level: u32) -> Fixture {
     let fixture = Fixture::new();

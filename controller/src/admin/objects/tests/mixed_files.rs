@@ -4,11 +4,11 @@ use xds_api::maille::v1 as api;
 
 use super::{Fixture, error_text};
 use crate::admin::ObjectBackend;
-use crate::consensus::Consensus;
-use crate::model::Command;
-use crate::model::command::SetLevel;
-use crate::model::testing::service;
-use crate::model::testing::upgrade::member;
+use controller_core::consensus::Consensus;
+use controller_model::Command;
+use controller_model::command::SetLevel;
+use controller_model::testing::service;
+use controller_model::testing::upgrade::member;
 
 const BAD_SECRET: &str =
     "{apiVersion: v1, kind: Secret, metadata: {name: tls}, stringData: {tls.crt: x, tls.key: x}}";

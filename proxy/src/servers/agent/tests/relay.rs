@@ -1,14 +1,8 @@
 //! Tests of the relay: forwarding to a controller, failover, and errors when none is available.
 
 use super::TestAgent;
-use crate::control_plane::registration::RegistrationState;
-use crate::control_plane::testing::{
-    CallerIdentity, FakeController, TestCa, serve, tls_front, tls_front_on,
-};
-use crate::model::testing::spiffe;
 use crate::servers::agent::failover::FAILOVER_TIMEOUT;
 use crate::servers::agent::relay::MAX_CALLS;
-use crate::testing::eventually;
 use ::http::{HeaderMap, Request, Response};
 use bytes::Bytes;
 use http_body_util::{BodyExt, StreamBody};
@@ -17,6 +11,12 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use prost::Message;
+use proxy_control::registration::RegistrationState;
+use proxy_control::testing::{
+    CallerIdentity, FakeController, TestCa, serve, tls_front, tls_front_on,
+};
+use proxy_core::testing::eventually;
+use proxy_rules::testing::spiffe;
 use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::pin::pin;

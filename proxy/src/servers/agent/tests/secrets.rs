@@ -1,9 +1,9 @@
 //! Tests of the agent's SDS server.
 
 use super::TestAgent;
-use crate::control_plane::testing::TestCa;
 use crate::servers::agent::certificate;
 use prost::Message;
+use proxy_control::testing::TestCa;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

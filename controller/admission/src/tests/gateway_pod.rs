@@ -1,0 +1,71 @@
+//! The pod of an ingress gateway.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::{InjectOutcome, SkipReason};
+use super::{inject, injector};
+use controller_k8s::{GatewayPods, ResourcePolicy};
+
+fn template(setting: &str, value: &str) -> Result<Value, String> {
+    let annotation = (format!("config.maille.dev/{setting}"), value.to_owned());
+    injector(|_| ()).template("edge", &BTreeMap::from([annotation]))
+}
+
+#[test]
+fn gateway_pod_is_meshed_and_never_injected() {
+    let pod = template("shutdown-grace-period", "90500ms").unwrap();
+    let outcome = inject(&injector(|_| ()), &pod);
+    assert_eq!(outcome, InjectOutcome::Skipped(SkipReason::Disabled));
+    assert_eq!(
+        pod["metadata"]["annotations"]["maille.dev/injected"],
+        "native"
+    );
+    assert_eq!(pod["spec"]["serviceAccountName"], "edge-maille");
+    assert_eq!(pod["spec"]["terminationGracePeriodSeconds"], 101);
+    let proxy = &pod["spec"]["containers"][0];
+    assert_eq!(proxy["args"][0], "gateway");
+    assert!(proxy["restartPolicy"].is_null());
+    let configuration: Value = serde_saphyr::from_str(proxy["args"][2].as_str().unwrap()).unwrap();
+    assert_eq!(configuration["gateway"]["name"], "edge");
+    assert!(configuration["drainDelay"].is_null());
+}
+
+#[test]
+fn gateway_cannot_choose_its_image() {
+    let error = template("proxy-image", "other:1").unwrap_err();
+    assert!(error.contains("supports only these settings"), "{error}");
+}
+
+#[test]
+fn gateway_resources_satisfy_the_namespace() {
+    let check = |configured: Value, quota: &[&str], ranges: Value, expected: Value| {
+        let policy = ResourcePolicy {
+            limit_ranges: serde_json::from_value(ranges).unwrap(),
+            quota_resources: quota.iter().map(|name| (*name).to_owned()).collect(),
+        };
+        let configured = serde_json::from_value(configured).unwrap();
+        assert_eq!(injector(|_| ()).resources(&configured, &policy), expected);
+    };
+    let idle = json!({"cpu": "20m", "memory": "32Mi"});
+    check(
+        json!({}),
+        &[],
+        json!([]),
+        json!({"requests": idle, "limits": {}}),
+    );
+    let limited = json!({"requests": idle, "limits": {"cpu": "500m", "memory": "512Mi"}});
+    check(
+        json!({}),
+        &["limits.cpu", "limits.memory"],
+        json!([]),
+        limited,
+    );
+    check(
+        json!({"requests": {"cpu": "2"}}),
+        &["limits.cpu"],
+        json!([{"type": "Container", "min": {"memory": "64Mi"}, "default": {"memory": "2Gi"}}]),
+        json!({"requests": {"cpu": "2", "memory": "64Mi"}, "limits": {"cpu": "2", "memory": "2Gi"}}),
+    );
+}

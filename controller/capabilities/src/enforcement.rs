@@ -1,0 +1,150 @@
+//! Finds the connected proxies that cannot enforce an object, and describes the consequence.
+
+use std::collections::BTreeSet;
+
+use xds_api::maille::v1::Proxy;
+
+use super::gaps::{GAP_RULES, GapRule};
+use super::limited::LimitedClient;
+use controller_model::kinds::mesh_settings::SETTINGS_NAMESPACE;
+use controller_model::references::conditions::Condition;
+use controller_model::{AnyObject, Mesh, MeshMode, Name};
+
+/// The number of proxies that a message names. The rest are only counted.
+const MAX_NAMES: usize = 10;
+
+/// The connected proxies that cannot enforce every policy.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LimitedProxies(BTreeSet<(LimitedClient, Name)>);
+
+/// The proxies of one kind that cannot enforce a field of an object.
+#[derive(Debug)]
+pub struct EnforcementGap<'a> {
+    rule: &'static GapRule,
+    client: LimitedClient,
+    pub(crate) path: String,
+    /// Sorted, and never empty.
+    pub workloads: Vec<&'a Name>,
+}
+
+impl LimitedProxies {
+    /// Selects the limited proxies among xDS streams.
+    pub fn new(streams: &[Proxy]) -> Self {
+        let connected = streams.iter().filter(|it| !it.controller.is_empty());
+        let limited = connected.filter_map(|stream| {
+            let (namespace, name) = stream.node.split_once('/')?;
+            Some((
+                LimitedClient::from_proxy(stream)?,
+                Name::new(namespace, name),
+            ))
+        });
+        Self(limited.collect())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the proxies of some workloads.
+    pub fn filter(&self, includes: impl Fn(&Name) -> bool) -> Self {
+        let included = self.0.iter().filter(|(_, workload)| includes(workload));
+        Self(included.cloned().collect())
+    }
+
+    /// Returns the gaps of an object. `mesh` must contain the objects that it refers to.
+    pub fn gaps(&self, mesh: &Mesh, object: &AnyObject) -> Vec<EnforcementGap<'_>> {
+        let mut gaps = Vec::new();
+        for rule in GAP_RULES {
+            let Some(path) = (rule.detect)(object) else {
+                continue;
+            };
+            for &client in rule.clients {
+                let workloads = self.workloads(mesh, client);
+                let workloads = workloads.filter(|workload| (rule.affects)(mesh, object, workload));
+                let workloads: Vec<&Name> = workloads.collect();
+                if !workloads.is_empty() {
+                    let path = path.clone();
+                    gaps.push(EnforcementGap {
+                        rule,
+                        client,
+                        path,
+                        workloads,
+                    });
+                }
+            }
+        }
+        gaps
+    }
+
+    /// Returns the field path and the message of each gap of an object.
+    pub fn warnings(&self, mesh: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
+        let gaps = self.gaps(mesh, object).into_iter();
+        gaps.map(|gap| (gap.path.clone(), gap.message_for(object)))
+            .collect()
+    }
+
+    /// Returns the condition `Enforced: False` if an object has gaps.
+    pub(super) fn condition(&self, mesh: &Mesh, object: &AnyObject) -> Option<Condition> {
+        let gaps = self.gaps(mesh, object);
+        let reason = if gaps.iter().any(EnforcementGap::denies) {
+            "ProxiesDenyTraffic"
+        } else {
+            "ProxiesIgnorePolicy"
+        };
+        let texts = gaps
+            .iter()
+            .map(|gap| format!("{}: {}", gap.path, gap.message_for(object)));
+        let message = texts.collect::<Vec<_>>().join("; ");
+        (!gaps.is_empty()).then(|| Condition::failed("Enforced", reason, message))
+    }
+
+    fn workloads(&self, mesh: &Mesh, client: LimitedClient) -> impl Iterator<Item = &Name> {
+        // The agent of an Envoy or a gRPC application is a native client, but carries no traffic.
+        let is_agent = move |workload: &Name| {
+            let mode = mesh.instance(workload).map(|instance| instance.mesh());
+            matches!(
+                client,
+                LimitedClient::OldSidecar | LimitedClient::Level2Proxy | LimitedClient::Level3Proxy
+            ) && matches!(mode, Some(MeshMode::Envoy | MeshMode::Grpc))
+        };
+        let proxies = self.0.iter();
+        proxies
+            .filter(move |(kind, workload)| *kind == client && !is_agent(workload))
+            .map(|(_, workload)| workload)
+    }
+}
+
+impl EnforcementGap<'_> {
+    /// Returns whether the proxies deny traffic that the object allows.
+    pub const fn denies(&self) -> bool {
+        self.rule.denies
+    }
+
+    /// Describes the gap to a user who may view all of its proxies.
+    pub fn message(&self) -> String {
+        self.describe(|_| true)
+    }
+
+    /// Describes the gap to a user who may view the object. Proxies in other namespaces are only
+    /// counted, unless the object is mesh-wide.
+    pub fn message_for(&self, object: &AnyObject) -> String {
+        let namespace = &object.metadata().namespace;
+        let is_mesh_wide = object.kind().is_cluster_scoped() || namespace == SETTINGS_NAMESPACE;
+        self.describe(|workload| is_mesh_wide || workload.namespace == *namespace)
+    }
+
+    fn describe(&self, is_visible: impl Fn(&Name) -> bool) -> String {
+        let visible = self.workloads.iter().filter(|it| is_visible(it));
+        let names: Vec<String> = visible.take(MAX_NAMES).map(ToString::to_string).collect();
+        let proxies = match (names.join(", "), self.workloads.len() - names.len()) {
+            (names, 0) => names,
+            (names, more) if names.is_empty() => format!("{more} in other namespaces"),
+            (names, more) => format!("{names} and {more} more"),
+        };
+        let (clients, remedy) = (self.client.name(), self.client.remedy());
+        format!("{clients} ({proxies}) {}; {remedy}", self.rule.consequence)
+    }
+}
+
+#[cfg(test)]
+mod tests;

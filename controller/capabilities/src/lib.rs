@@ -1,0 +1,283 @@
+//! The client support matrix: which features each kind of client supports. Translators consult it
+//! to decide what to ignore or reject, and a test translates an example of each row for every kind
+//! of client (the xDS crate's `translate/tests`). Warnings, conditions and
+//! `docs/reference/client-support.md` are generated from it.
+//!
+//! A security policy that a client cannot enforce fails closed, and `gaps` names the affected
+//! proxies. Everything else, including rate limits, is applied as far as the client can, with a
+//! warning on the object. There is one exception: proxyless gRPC apps still accept a revoked
+//! certificate. Denying its whole identity would block more than the operator intended, so they get
+//! a warning and the choice.
+
+mod dialect;
+mod re2_limits;
+mod feature;
+mod detect;
+mod faults;
+mod foreign_identities;
+mod peering;
+mod gateways;
+mod auth;
+mod gateway_settings;
+mod jwt;
+mod rate_limits;
+mod table;
+mod limited;
+mod gaps;
+mod enforcement;
+mod trace_collector;
+mod egress;
+mod shadowed;
+mod unenforced;
+mod untargeted;
+mod bypass;
+mod weakened;
+
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+use std::fmt;
+
+pub use auth::unusable as unusable_authentication;
+pub use bypass::{Bypass, BypassFinder, applied_policies, may_change_bypasses};
+pub use dialect::Dialect;
+pub use enforcement::LimitedProxies;
+pub use gaps::{can_have_gaps, may_have_gaps};
+pub use limited::{LimitedClient, is_recent_envoy};
+pub use peering::{export_warning, new_exports};
+pub use table::{Feature, TABLE};
+pub use weakened::{ended_protections, weakened_settings};
+
+use controller_model::references::conditions::Condition;
+use controller_model::{AnyObject, Kind, Mesh, MeshMode, Name, ObjectKey};
+
+/// How far a kind of client supports a feature.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SupportLevel {
+    /// Supported as written.
+    Full,
+    /// Supported with the described difference.
+    Partial(&'static str),
+    /// Not sent to the client. The text says what happens instead.
+    Ignored(&'static str),
+    /// Unsupported and unsafe to ignore, so the affected traffic is rejected.
+    Rejected(&'static str),
+}
+
+impl SupportLevel {
+    /// Returns whether the feature is sent to the client.
+    pub const fn is_sent(self) -> bool {
+        matches!(self, Self::Full | Self::Partial(_))
+    }
+}
+
+impl fmt::Display for SupportLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Full => f.write_str("supported"),
+            Self::Partial(how) => f.write_str(how),
+            Self::Ignored(instead) => write!(f, "ignored: {instead}"),
+            Self::Rejected(how) => write!(f, "rejected: {how}"),
+        }
+    }
+}
+
+/// The kinds of clients that are registered in a mesh.
+#[derive(Debug)]
+pub struct Audience<'a> {
+    mesh: &'a Mesh,
+    /// The modes of the registered instances. Computed lazily and once, because instances may be
+    /// many and few objects need it.
+    modes: OnceCell<BTreeSet<MeshMode>>,
+    /// `None` if the connected proxies were not queried.
+    proxies: Option<&'a LimitedProxies>,
+    shadows: shadowed::ShadowFinder<'a>,
+    bypasses: BypassFinder<'a>,
+}
+
+impl<'a> Audience<'a> {
+    pub const fn new(mesh: &'a Mesh) -> Self {
+        Self {
+            mesh,
+            modes: OnceCell::new(),
+            proxies: None,
+            shadows: shadowed::ShadowFinder::new(mesh),
+            bypasses: BypassFinder::new(mesh),
+        }
+    }
+
+    /// Also reports the connected proxies that cannot enforce an object.
+    pub fn with_proxies(mut self, proxies: &'a LimitedProxies) -> Self {
+        self.proxies = Some(proxies);
+        self
+    }
+
+    /// Returns whether an object affects any client of a dialect.
+    fn affects(&self, dialect: Dialect, object: &AnyObject) -> bool {
+        let instances = self.mesh.instances();
+        if object.kind() == Kind::Workload {
+            let metadata = object.metadata();
+            let instance = instances.get(&Name::new(&*metadata.namespace, &*metadata.name));
+            return instance.is_some_and(|entry| entry.instance.mesh() == dialect.mode());
+        }
+        let registered = || {
+            let entries = instances.values();
+            entries.map(|entry| entry.instance.mesh()).collect()
+        };
+        self.modes.get_or_init(registered).contains(&dialect.mode())
+    }
+
+    /// Returns the path and message of each setting that some of the clients do not fully support.
+    fn differences(&self, object: &AnyObject) -> Vec<(String, String)> {
+        let mut found = Vec::new();
+        if gateways::is_only_for_gateways(self.mesh, object) {
+            return found;
+        }
+        for row in &TABLE {
+            let Some(path) = (row.detect)(object) else {
+                continue;
+            };
+            for dialect in Dialect::ALL {
+                let support = row.support(dialect);
+                if support != SupportLevel::Full && self.affects(dialect, object) {
+                    let clients = dialect.clients();
+                    let text = format!("{}: {support} (this mesh has {clients})", row.label);
+                    found.push((path.clone(), text));
+                }
+            }
+        }
+        found
+    }
+
+    /// Returns the path and message of each reason why an object cannot work as written on any
+    /// client. Those that depend on the workloads are included if `knows_workloads`.
+    fn faults(&self, object: &AnyObject, knows_workloads: bool) -> Vec<(String, String)> {
+        let mesh = self.mesh;
+        let mut found = foreign_identities::find(mesh, object);
+        if knows_workloads {
+            found.extend(untargeted::empty_target(mesh, object));
+            found.extend(unenforced::selected_gateway(mesh, object));
+            found.extend(unenforced::selected_opaque_port(mesh, object));
+            found.extend(auth::selected_authorizer(mesh, object));
+            found.extend(unenforced::unmeshed_servers(mesh, object));
+            found.extend(unenforced::plaintext_fallback(mesh, object));
+            found.extend(unenforced::service_port(mesh, object));
+            found.extend(egress::meshed_network(mesh, object));
+        }
+        found.extend(unenforced::unverified_claims(mesh, object, knows_workloads));
+        found.extend(peering::missing_imports(mesh, object));
+        found.extend(jwt::shared_verification(mesh, object));
+        found.extend(auth::unusable(mesh, object));
+        found.extend(auth::sign_in_loop(mesh, object));
+        found.extend(egress::duplicate_host(mesh, object));
+        // On Kubernetes, another controller may serve the Gateway.
+        if !mesh.is_k8s_namespace(&object.metadata().namespace) {
+            found.extend(gateways::unserved(mesh, object));
+        }
+        found.extend(gateways::http1_grpc_backend(mesh, object));
+        found.extend(self.shadows.find(object));
+        found.extend(gateway_settings::ineffective_http_policy(mesh, object));
+        found.extend(gateway_settings::unverified_certificate(mesh, object));
+        found.extend(gateway_settings::unused_validation(mesh, object));
+        found.extend(trace_collector::unusable(mesh, object));
+        found.extend(faults::headless_target(mesh, object));
+        found
+    }
+
+    /// Returns whether an object may be meant for another Gateway API controller on Kubernetes.
+    pub fn is_foreign(&self, object: &AnyObject) -> bool {
+        self.mesh.is_k8s_namespace(&object.metadata().namespace)
+            && gateways::unserved(self.mesh, object).is_some()
+    }
+
+    /// Returns the condition `Effective: False` if an object cannot work as written.
+    pub fn effective(&self, object: &AnyObject, knows_workloads: bool) -> Option<Condition> {
+        let faults = self.faults(object, knows_workloads);
+        let message = join_messages(&faults);
+        (!faults.is_empty()).then(|| Condition::failed("Effective", "CannotWork", message))
+    }
+
+    /// Returns the condition `Protected: False` if traffic gets past a policy, for the policy and
+    /// for the object that leads it there.
+    pub fn protected(&self, object: &AnyObject) -> Option<Condition> {
+        let key = ObjectKey::new(object.kind(), gateways::name_of(object));
+        let found = self
+            .bypasses
+            .involving(&key)
+            .into_iter()
+            .filter(Bypass::is_certain);
+        let message = join_messages(&found.map(|it| it.warning_for(&key)).collect::<Vec<_>>());
+        (!message.is_empty()).then(|| Condition::failed("Protected", "PolicyBypassed", message))
+    }
+
+    /// Returns the path and message of each warning about an object.
+    pub fn warnings(&self, object: &AnyObject) -> Vec<(String, String)> {
+        let mut found = self.faults(object, true);
+        if self.mesh.is_k8s_namespace(&object.metadata().namespace) {
+            found.extend(gateways::unserved(self.mesh, object));
+        }
+        found.extend(self.differences(object));
+        found.extend(
+            self.proxies
+                .iter()
+                .flat_map(|it| it.warnings(self.mesh, object)),
+        );
+        found
+    }
+
+    /// Returns the condition `PartiallySupported` if some of the clients do not fully support the
+    /// object, `Enforced` if connected proxies cannot enforce it, and [`Self::protected`].
+    pub fn conditions(&self, object: &AnyObject) -> Vec<Condition> {
+        let message = join_messages(&self.differences(object));
+        let kinds = ["PartiallyKept", "PartiallySupported"].into_iter();
+        // The first is the released name of the second.
+        let partial = kinds.filter(|_| !message.is_empty()).map(|kind| Condition {
+            kind,
+            is_true: true,
+            reason: "ClientsDiffer",
+            message: message.clone(),
+        });
+        let enforced = self.proxies.and_then(|it| it.condition(self.mesh, object));
+        partial
+            .chain(enforced)
+            .chain(self.protected(object))
+            .collect()
+    }
+}
+
+/// Joins messages, each with its field path.
+pub fn join_messages(messages: &[(String, String)]) -> String {
+    let texts = messages
+        .iter()
+        .map(|(path, text)| format!("{path}: {text}"));
+    texts.collect::<Vec<_>>().join("; ")
+}
+
+/// Returns `Audience::warnings` for one object.
+pub fn warnings(mesh: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
+    Audience::new(mesh).warnings(object)
+}
+
+/// Returns the path and message of each bypass that involves an object, once it has been stored.
+pub fn bypass_warnings(before: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
+    let key = ObjectKey::new(object.kind(), gateways::name_of(object));
+    let after = before.with_object(object.clone());
+    let finder = BypassFinder::new(&after);
+    let found = finder
+        .involving(&key)
+        .into_iter()
+        .chain(finder.replaced(before, &key));
+    found.map(|it| it.warning_for(&key)).collect()
+}
+
+/// Returns the path and message of each displacement of a policy, once an object has been stored.
+pub fn displacement_warnings(before: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
+    let key = ObjectKey::new(object.kind(), gateways::name_of(object));
+    let found = before
+        .with_object(object.clone())
+        .displaced_by(before, &[&key]);
+    let warnings = found.iter().map(|it| ("spec".to_owned(), it.to_string()));
+    warnings.collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,83 @@
+//! Detection for exports, imports and failover.
+
+use controller_model::kinds::route::ServiceKind;
+use controller_model::kinds::workload::UpstreamKind;
+use controller_model::kinds::{Failover, fields::metadata::selects};
+use controller_model::{AnyObject, Mesh, Name, ObjectKey, references};
+
+/// Returns the path of a field that sends traffic to other meshes.
+pub(super) fn remote_destination(object: &AnyObject) -> Option<String> {
+    match object {
+        AnyObject::TrafficPolicy(policy) => {
+            (policy.spec.failover != Failover::None).then(|| "spec.failover".to_owned())
+        }
+        AnyObject::Workload(workload) => {
+            let mut upstreams = workload.spec.upstreams.iter();
+            let index = upstreams.position(|it| it.service.kind == UpstreamKind::ServiceImport)?;
+            Some(format!("spec.upstreams[{index}].service.kind"))
+        }
+        _ => {
+            let index = object.route()?.rules().iter().position(|rule| {
+                let mut backends = rule.backend_refs.iter();
+                backends.any(|backend| backend.kind == ServiceKind::ServiceImport)
+            })?;
+            Some(format!("spec.rules[{index}].backendRefs"))
+        }
+    }
+}
+
+/// Returns the path and a warning for each import that an object names in vain.
+pub(super) fn missing_imports(mesh: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
+    let names_import = match object {
+        AnyObject::TrafficPolicy(it) => it.spec.target_ref.kind == ServiceKind::ServiceImport,
+        _ => remote_destination(object).is_some(),
+    };
+    if !names_import {
+        return Vec::new();
+    }
+    let key = ObjectKey::new(object.kind(), super::gateways::name_of(object));
+    references::missing_imports(&mesh.with_object(object.clone()), &key)
+}
+
+/// Returns a warning that lists the exported Services of some namespaces, if there are any. A
+/// ServiceExport names no implementation, so it may have been made for another one.
+pub fn export_warning(mesh: &Mesh, is_shared: impl Fn(&str) -> bool) -> Option<String> {
+    /// More names would hide the rest of the message.
+    const MAX_NAMES: usize = 50;
+    let names = mesh.service_exports().keys();
+    let names = names.filter(|it| is_shared(&it.namespace) && mesh.exported_spec(it).is_some());
+    let mut names: Vec<String> = names.map(ToString::to_string).collect();
+    if names.len() > MAX_NAMES {
+        let others = names.split_off(MAX_NAMES).len();
+        names.push(format!("and {others} more"));
+    }
+    (!names.is_empty()).then(|| {
+        format!(
+            "the peering shares every Service with a ServiceExport, also one made for other software: {}",
+            names.join(", ")
+        )
+    })
+}
+
+/// Returns the field path and a warning if a Peering begins to share Services.
+pub fn new_exports(before: &Mesh, object: &AnyObject) -> Option<(String, String)> {
+    let AnyObject::Peering(new) = object else {
+        return None;
+    };
+    let old = before.peerings().get(&super::gateways::name_of(object));
+    let old = old.filter(|it| it.object.spec.trust_domain == new.spec.trust_domain);
+    let text = export_warning(before, |namespace| {
+        new.spec.exports(namespace) && !old.is_some_and(|it| it.object.spec.exports(namespace))
+    })?;
+    Some(("spec.exportNamespaces".to_owned(), text))
+}
+
+/// Returns whether a workload is an endpoint of a ServiceExport's Service.
+pub(super) fn is_exported(mesh: &Mesh, export: &AnyObject, workload: &Name) -> bool {
+    let service = super::gateways::name_of(export);
+    let spec = mesh.exported_spec(&service);
+    service.namespace == workload.namespace
+        && spec.is_some_and(|spec| {
+            !spec.selector.is_empty() && selects(&spec.selector, &mesh.merged_labels(workload))
+        })
+}

@@ -1,0 +1,183 @@
+//! Detection of policies that miss the workloads or the tokens that they are meant for.
+
+use std::collections::BTreeSet;
+
+use super::gaps::is_server;
+use super::gateways::{name_of, serves};
+use super::jwt;
+use controller_model::kinds::rate_limit_policy::RateLimitKey;
+use controller_model::{AnyObject, Kind, Mesh, MeshMode, Name, ObjectKey, Protocol, in_namespace};
+
+/// Returns the workloads on whose inbound traffic a policy is to be enforced, or `None` if it is
+/// another object, or a policy for a whole namespace or for gateways.
+fn servers(mesh: &Mesh, object: &AnyObject) -> Option<BTreeSet<Name>> {
+    let name = name_of(object);
+    if let Some(selector) = object.selector() {
+        let selected = mesh.select(&name.namespace, &selector.match_labels);
+        return Some(selected.into_iter().collect());
+    }
+    let target = match object {
+        AnyObject::AuthorizationPolicy(policy) => policy.spec.target_ref.as_ref()?,
+        _ => object.server_target()?,
+    };
+    let services = mesh.enforcing_services(&name, target);
+    let endpoints = services
+        .iter()
+        .flat_map(|(it, port)| mesh.endpoints(it, *port));
+    (!services.is_empty()).then(|| endpoints.map(|endpoint| endpoint.name).collect())
+}
+
+/// Returns the field path and a warning if a policy's workloads lack a proxy to enforce it.
+pub(super) fn unmeshed_servers(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
+    let mut servers = servers(mesh, object)?;
+    // A Workload object without a registration is reached in plaintext.
+    servers.retain(|name| match mesh.instance(name) {
+        Some(instance) => instance.mesh() == MeshMode::None,
+        None => mesh.workloads().contains_key(name),
+    });
+    let (first, count) = (servers.first()?, servers.len());
+    let text = format!(
+        "{count} of its workloads, such as {first}, have no sidecar, so this policy has no effect on them; add them to the mesh"
+    );
+    Some(("spec".to_owned(), text))
+}
+
+/// Returns the field path and a warning if clients would bypass a policy while a sidecar is
+/// stopped, because its `Workload` has addresses. `object` is the policy or the `Workload`.
+pub(super) fn plaintext_fallback(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
+    let warning = |workload: &Name, policies: String| {
+        format!(
+            "while the sidecar of {workload} is not registered, clients call the `addresses` of its Workload in plaintext, which can bypass {policies}; remove them"
+        )
+    };
+    let name = name_of(object);
+    if let AnyObject::Workload(workload) = object {
+        let instance = mesh.instance(&name);
+        let ports = &instance
+            .filter(|_| !workload.spec.addresses.is_empty())?
+            .ports;
+        let mut policies = mesh.server_policies(&name.namespace);
+        policies.retain(|policy| {
+            let mut numbers = ports.iter().filter_map(|it| u16::try_from(it.port).ok());
+            !policy.is_audit() && numbers.any(|port| mesh.selects_port(policy, &name, port))
+        });
+        let policies = Vec::from_iter(policies.iter().map(|it| it.key().to_string()));
+        let text = warning(&name, policies.join(", "));
+        return (!policies.is_empty()).then(|| ("spec.addresses".to_owned(), text));
+    }
+    let falls_back = |server: &Name| {
+        let spec = mesh.workload(server);
+        mesh.instance(server).is_some() && spec.is_some_and(|it| !it.addresses.is_empty())
+    };
+    let server = servers(mesh, object)?.into_iter().find(falls_back)?;
+    let policy = ObjectKey::new(object.kind(), name);
+    Some(("spec".to_owned(), warning(&server, policy.to_string())))
+}
+
+/// Returns the field path and a warning if a selector includes the proxies of a Gateway.
+pub(super) fn selected_gateway(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
+    let selected = object.selector().and_then(|_| servers(mesh, object))?;
+    let mut gateways = in_namespace(mesh.gateways(), &object.metadata().namespace);
+    let (gateway, _) =
+        gateways.find(|(name, _)| selected.iter().any(|it| serves(mesh, it, name)))?;
+    let text = format!(
+        "it selects proxies of Gateway {gateway}, but a selector has no effect on their listeners; name the Gateway in `targetRef`"
+    );
+    Some(("spec.selector".to_owned(), text))
+}
+
+/// Returns the field path and a warning if a policy that denies opaque connections selects a
+/// workload with a port for them.
+pub(super) fn selected_opaque_port(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
+    let denies = matches!(object.kind(), Kind::JwtPolicy | Kind::ExternalAuthPolicy);
+    object.selector().filter(|_| denies)?;
+    servers(mesh, object)?.iter().find_map(|workload| {
+        let port = opaque_port(mesh, workload)?;
+        let text = format!(
+            "port {port} of {workload} carries no HTTP, so this policy denies all its connections; name a Service's port in `targetRef` instead"
+        );
+        Some(("spec.selector".to_owned(), text))
+    })
+}
+
+/// Returns a port that a workload, its sidecar or one of its Services declares as opaque.
+fn opaque_port(mesh: &Mesh, workload: &Name) -> Option<u32> {
+    let registered = mesh.instance(workload).into_iter().flat_map(|it| &it.ports);
+    let registered = registered.filter(|it| matches!(it.protocol(), Protocol::Tcp | Protocol::Tls));
+    let declared = mesh.workload(workload).into_iter().flat_map(|it| &it.ports);
+    let declared = declared.filter(|port| port.app_protocol.is_some_and(|it| !it.is_http()));
+    let services = mesh.services_selecting(&workload.namespace, &mesh.merged_labels(workload));
+    let services = services.into_iter().filter_map(|name| mesh.service(name));
+    let served = services
+        .flat_map(|service| &service.ports)
+        .filter(|port| port.app_protocol.is_some_and(|it| !it.is_http()))
+        .filter_map(|port| mesh.target_port(workload, port));
+    let others = declared.map(|it| it.port).chain(served).map(u32::from);
+    registered.map(|it| it.port).chain(others).min()
+}
+
+/// Returns the field path and a warning if a policy uses claims that no `JWTPolicy` verifies.
+/// `knows_workloads` also compares the workloads of the two.
+pub(super) fn unverified_claims(
+    mesh: &Mesh,
+    object: &AnyObject,
+    knows_workloads: bool,
+) -> Option<(String, String)> {
+    let (path, consequence) = match object {
+        AnyObject::RateLimitPolicy(policy) => {
+            let mut limits = policy.spec.per_key.iter();
+            let index = limits.position(|limit| limit.key == RateLimitKey::Claim)?;
+            (format!("spec.perKey[{index}]"), "all share one bucket")
+        }
+        _ => (jwt::claims(object)?, "none has these claims"),
+    };
+    let name = name_of(object);
+    let gateways = mesh.gateways_targeted_by(&ObjectKey::new(object.kind(), name.clone()));
+    let is_at_gateway = mesh.jwt_policies().keys().any(|policy| {
+        let theirs = mesh.gateways_targeted_by(&ObjectKey::new(Kind::JwtPolicy, policy.clone()));
+        !theirs.is_disjoint(&gateways)
+    });
+    let servers = servers(mesh, object).filter(|it| knows_workloads && !it.is_empty());
+    let mut neighbours = in_namespace(mesh.jwt_policies(), &name.namespace);
+    let is_at_server = neighbours.any(|(_, entry)| match &servers {
+        Some(servers) => {
+            let policy = AnyObject::JwtPolicy(std::sync::Arc::new(entry.object.clone()));
+            servers.iter().any(|it| is_server(mesh, &policy, it))
+        }
+        None => gateways.is_empty(),
+    });
+    (!is_at_gateway && !is_at_server).then(|| {
+        let text = format!(
+            "no JWTPolicy verifies the tokens of these requests, so {consequence}; add one for the same target"
+        );
+        (path, text)
+    })
+}
+
+/// Returns the field path and a warning if a rule lists a Service's port, not the workload's.
+pub(super) fn service_port(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
+    let AnyObject::AuthorizationPolicy(policy) = object else {
+        return None;
+    };
+    let services = mesh.enforcing_services(&name_of(object), policy.spec.target_ref.as_ref()?);
+    let mut ports = BTreeSet::new();
+    for (service, port) in &services {
+        ports.extend(
+            mesh.endpoints(service, *port)
+                .iter()
+                .map(|it| (*port, it.port)),
+        );
+    }
+    let is_served = |port: u16| ports.iter().any(|(_, target)| *target == port);
+    let mut rules = policy.spec.rules.iter().enumerate();
+    rules.find_map(|(index, rule)| {
+        let is_listed = |port: &u16| rule.to.iter().any(|to| to.ports.contains(port));
+        let (port, target) = ports
+            .iter()
+            .find(|(port, _)| is_listed(port) && !is_served(*port))?;
+        let text = format!(
+            "{port} is the Service's port, but rules match the workload's port; use {target}"
+        );
+        Some((format!("spec.rules[{index}].to"), text))
+    })
+}

@@ -1,0 +1,49 @@
+//! Detection of policies whose selector or Service selects no workloads. They have no effect, so
+//! the workloads that it was meant for stay open to all clients unless another policy applies.
+
+use controller_model::{AnyObject, Kind, Mesh, Name};
+
+/// Returns the field path and a warning if the object is such a policy.
+pub(super) fn empty_target(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
+    let namespace = &*object.metadata().namespace;
+    if let Some(selector) = object.selector() {
+        let text = "it currently selects no workloads, so this policy has no effect until it does";
+        let is_empty = mesh.select(namespace, &selector.match_labels).is_empty();
+        return is_empty.then(|| ("spec.selector".to_owned(), text.to_owned()));
+    }
+    let target = match object {
+        AnyObject::AuthorizationPolicy(policy) => policy.spec.target_ref.as_ref(),
+        _ => object.server_target(),
+    };
+    let target = target.filter(|target| target.object_kind() == Kind::Service)?;
+    let service = Name::new(namespace, &*target.name);
+    let selector = &mesh.services().get(&service)?.object.spec.selector;
+    mesh.select(namespace, selector).is_empty().then(|| {
+        let text = format!(
+            "Service {service} currently selects no workloads, so this policy has no effect until it does"
+        );
+        ("spec.targetRef".to_owned(), text)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use controller_model::Command;
+    use controller_model::testing::{TestLog, instance, service};
+
+    #[test]
+    fn policy_warns_while_its_service_selects_no_workload() {
+        let mut log = TestLog::new();
+        let text = "apiVersion: maille.dev/v1alpha1\nkind: AuthorizationPolicy\nmetadata: {name: p}\nspec: {targetRef: {name: web}, rules: [{}]}\n";
+        let parsed = controller_model::manifest::read([("p.yaml", text)]);
+        let warning = |log: &TestLog| empty_target(log.state.mesh(), &parsed.objects[0].object);
+        log.put(&service("web")).into_result().unwrap();
+        assert_eq!(warning(&log).unwrap().0, "spec.targetRef");
+        log.run(Command::Register(instance("web-1", 1)))
+            .into_result()
+            .unwrap();
+        assert_eq!(warning(&log), None);
+    }
+}

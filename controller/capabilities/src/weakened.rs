@@ -1,0 +1,98 @@
+//! Detection of a `MeshSettings` that drops a protection. It replaces the stored one, so a manifest
+//! that was written for one field resets all others.
+
+use controller_model::kinds::external_service::EgressMode;
+use controller_model::kinds::mesh_settings::DefaultAuthorization;
+use controller_model::kinds::{MeshSettingsSpec, MtlsMode};
+use controller_model::{AnyObject, Mesh};
+
+/// Returns the field path and a warning for each protection of `before` that an object ends.
+pub fn weakened_settings(before: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
+    let (AnyObject::MeshSettings(new), Some(old)) = (object, before.settings()) else {
+        return Vec::new();
+    };
+    let warning = |(path, protection): (&str, &str)| {
+        let text = format!(
+            "this ends {protection}; if that is not intended, apply the earlier value together with your change"
+        );
+        (path.to_owned(), text)
+    };
+    let ended = ended_protections(&old.object.spec, &new.spec);
+    ended.into_iter().map(warning).collect()
+}
+
+/// Returns the field path and the description of each protection that only the old settings have.
+pub fn ended_protections(
+    old: &MeshSettingsSpec,
+    new: &MeshSettingsSpec,
+) -> Vec<(&'static str, &'static str)> {
+    let protections = [old, new].map(|spec| {
+        let (mut mtls, mut egress) = (spec.mtls.overrides.iter(), spec.egress.overrides.iter());
+        let is_strict = spec.mtls.mode == MtlsMode::Strict;
+        let is_closed = spec.egress.mode == EgressMode::Deny;
+        [
+            ("spec.mtls", "strict mTLS for the mesh", is_strict),
+            (
+                "spec.mtls",
+                "strict mTLS for any workload",
+                is_strict || mtls.any(|it| it.mode == MtlsMode::Strict),
+            ),
+            (
+                "spec.defaultAuthorization",
+                "the default denial of requests",
+                spec.default_authorization == DefaultAuthorization::Deny,
+            ),
+            (
+                "spec.egress",
+                "the denial of egress for the mesh",
+                is_closed,
+            ),
+            (
+                "spec.egress",
+                "the denial of egress for any namespace",
+                is_closed || egress.any(|it| it.mode == EgressMode::Deny),
+            ),
+        ]
+    });
+    let [old, new] = protections;
+    let ended = old
+        .into_iter()
+        .zip(new)
+        .filter(|(old, new)| old.2 && !new.2);
+    let mut ended: Vec<_> = ended.map(|((path, text, _), _)| (path, text)).collect();
+    ended.dedup_by(|a, b| a.0 == b.0);
+    ended
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+    use controller_model::testing::TestLog;
+
+    #[test]
+    fn only_a_protection_that_ends_gets_a_warning() {
+        let check = |old: &str, new: &str, expected: &[&str]| {
+            let [old, new] = [old, new].map(|spec| {
+                format!("{{apiVersion: maille.dev/v1alpha1, kind: MeshSettings, metadata: {{name: default}}, spec: {{{spec}}}}}")
+            });
+            let mut log = TestLog::new();
+            log.set_level(xds_api::node::LEVEL);
+            log.put(&old).into_result().unwrap();
+            let parsed = controller_model::manifest::read([("new.yaml", new.as_str())]);
+            let found = weakened_settings(log.state.mesh(), &parsed.objects[0].object);
+            assert_eq!(Vec::from_iter(found.iter().map(|it| &it.0)), expected);
+        };
+        let closed = "mtls: {mode: Strict}, defaultAuthorization: Deny";
+        let (egress, one) = (
+            "egress: {mode: Deny}",
+            "mtls: {overrides: [{namespace: a, mode: Strict}]}",
+        );
+        check(closed, egress, &["spec.mtls", "spec.defaultAuthorization"]);
+        check(closed, &format!("{closed}, {egress}"), &[]);
+        check(egress, closed, &["spec.egress"]);
+        check(one, egress, &["spec.mtls"]);
+        check(one, closed, &[]);
+    }
+}

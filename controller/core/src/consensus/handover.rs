@@ -1,0 +1,167 @@
+//! Writes a change within the [handovers](controller_model::policies::handover) that it needs.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all, try_join_all};
+use prost::Message;
+use tokio::time::Instant;
+use tracing::warn;
+use xds_api::maille::v1::Proxy;
+use xds_api::node::ENVOY_AGENT;
+
+use super::{Consensus, ConsensusError};
+use crate::util::clock::now_millis;
+use controller_model::policies::handover::Handover;
+use controller_model::{Command, Proposal, State};
+
+/// How long a change waits for the servers' ACKs, which normally take milliseconds. The sync from
+/// Kubernetes waits too, so this is short.
+const ACK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Each poll queries every controller for its clients.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Envoy ACKs a listener before its workers use it.
+const ENVOY_DELAY: Duration = Duration::from_millis(250);
+/// The size of an object. It holds thousands of assignments.
+const MAX_HANDOVER_BYTES: usize = 256 * 1024;
+/// The workloads that a warning names.
+const MAX_NAMED: usize = 3;
+
+/// The committed handovers of a change that is about to be written.
+#[derive(Debug, Default)]
+#[must_use = "servers keep the policies for longer unless `finish` is called"]
+pub struct OpenHandovers {
+    handovers: Vec<Handover>,
+    warnings: Vec<String>,
+    /// The state for which they were planned, and the change.
+    basis: Option<(Arc<State>, Command)>,
+}
+
+impl OpenHandovers {
+    /// Sends the policies to the servers that will need them after `command`, and waits for their
+    /// ACKs. A server that does not respond in time gets no traffic until it does.
+    ///
+    /// `proxies` lists the connected and the expected proxies of all controllers.
+    pub async fn begin<'a>(
+        consensus: &dyn Consensus,
+        proxies: impl Fn() -> BoxFuture<'a, Vec<Proxy>>,
+        command: &Command,
+    ) -> Result<Self, ConsensusError> {
+        let (mut open, local) = (Self::default(), consensus.state().borrow().clone());
+        if !local.mesh().may_need_handover(command) {
+            return Ok(open);
+        }
+        let state = consensus.read().await?;
+        for mut handover in state.plan_handovers(command) {
+            handover.name.name = hex::encode(rand::random::<[u8; 8]>());
+            handover.started_at = (now_millis() / 1000).cast_signed();
+            if handover.encoded_len() <= MAX_HANDOVER_BYTES {
+                open.handovers.push(handover);
+            } else {
+                open.warnings.push(format!(
+                    "this change moves too many policies of the namespace {} at once, so requests can get past them until all proxies have it; make such changes in smaller batches",
+                    handover.name.namespace
+                ));
+            }
+        }
+        let assignments = open.handovers.iter().map(|handover| Handover {
+            withheld: Vec::new(),
+            ..handover.clone()
+        });
+        let indexes = try_join_all(assignments.map(|it| commit(consensus, it))).await?;
+        let index = indexes.into_iter().max().unwrap_or_default();
+        let mut awaited = BTreeSet::new();
+        for handover in &mut open.handovers {
+            handover.assigned_index = index;
+            let workloads = handover.withheld.iter().map(|it| handover.workload(it));
+            // Waiting again for a server that is known to lag would only delay every change.
+            let workloads = workloads.filter(|it| state.mesh().withheld_ports(it).is_empty());
+            awaited.extend(workloads.map(|it| it.to_string()));
+        }
+        if open.handovers.iter().any(|it| !it.withheld.is_empty()) {
+            let proxies = await_acks(proxies, &awaited, index).await;
+            open.withhold(&proxies);
+            let lagging = open.handovers.iter().filter(|it| !it.withheld.is_empty());
+            try_join_all(lagging.map(|it| commit(consensus, it.clone()))).await?;
+        }
+        open.basis = Some((state, command.clone()));
+        Ok(open)
+    }
+
+    /// Keeps withholding only the servers that have not ACKed their policies.
+    fn withhold(&mut self, proxies: &[Proxy]) {
+        let mut lagging = BTreeSet::new();
+        for handover in &mut self.handovers {
+            handover.confirm(proxies);
+            let names = handover.withheld.iter().map(|it| handover.workload(it));
+            lagging.extend(names.map(|it| it.to_string()));
+        }
+        // A pod that is still starting is not expected to respond.
+        lagging.retain(|node| proxies.iter().any(|it| it.node == *node));
+        if !lagging.is_empty() {
+            let mut names = Vec::from_iter(lagging.iter().take(MAX_NAMED).cloned());
+            if lagging.len() > MAX_NAMED {
+                names.push(format!("{} more", lagging.len() - MAX_NAMED));
+            }
+            self.warnings.push(format!(
+                "these servers have not confirmed the policies for their new traffic, and get no requests on its ports until they do: {}; see `maille proxies`",
+                names.join(", ")
+            ));
+        }
+    }
+
+    /// Records that the change has been written, and returns the warnings for its author.
+    pub async fn finish(mut self, consensus: &dyn Consensus) -> Vec<String> {
+        if let Some((basis, command)) = &self.basis
+            && let Ok(written) = consensus.read().await
+        {
+            let unplanned = basis.unplanned_policies(command, written.mesh());
+            self.warnings.extend(unplanned.iter().map(|policy| format!(
+                "{policy} has new servers through this change and a concurrent one, so requests can get past it until all proxies have both; see `maille proxies`"
+            )));
+        }
+        let written = self.handovers.into_iter().map(|handover| Handover {
+            is_written: true,
+            ..handover
+        });
+        for result in join_all(written.map(|it| commit(consensus, it))).await {
+            if let Err(error) = result {
+                warn!(failure = %error, "cannot finish a policy handover; it will end later");
+            }
+        }
+        self.warnings
+    }
+}
+
+/// Returns all proxies, once those of `nodes` have ACKed `index` or the timeout has expired.
+async fn await_acks<'a>(
+    proxies: impl Fn() -> BoxFuture<'a, Vec<Proxy>>,
+    nodes: &BTreeSet<String>,
+    index: u64,
+) -> Vec<Proxy> {
+    let deadline = Instant::now() + ACK_TIMEOUT;
+    loop {
+        let all = proxies().await;
+        let awaited: Vec<_> = all.iter().filter(|it| nodes.contains(&it.node)).collect();
+        if awaited.iter().all(|it| it.has_acked(index)) || Instant::now() >= deadline {
+            if awaited.iter().any(|it| it.kind == ENVOY_AGENT) {
+                tokio::time::sleep(ENVOY_DELAY).await;
+            }
+            return all;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Stores or removes a handover, and returns the mesh index.
+pub async fn commit(consensus: &dyn Consensus, handover: Handover) -> Result<u64, ConsensusError> {
+    let proposal = Proposal {
+        author: "controller".to_owned(),
+        client: String::new(),
+        sequence: 0,
+        time_millis: 0,
+        command: Command::UpdateHandover(handover),
+    };
+    Ok(consensus.propose(proposal).await?.index)
+}

@@ -1,0 +1,16 @@
+//! The HTTP client for URLs that users choose: those of JWT issuers and of ACME servers.
+//!
+//! It resolves a name once and connects only to addresses that it has checked, so DNS rebinding
+//! cannot bypass the guard. An HTTP proxy resolves the name again, and must guard its own network.
+//! The client follows no redirects. Users see its errors, so they never quote a response.
+
+mod error;
+mod http_proxy;
+mod dial;
+mod exchange;
+
+pub use dial::Dialer;
+pub use error::RequestError;
+pub use exchange::HttpClient;
+#[cfg(test)]
+pub(crate) use exchange::MAX_BODY_BYTES;

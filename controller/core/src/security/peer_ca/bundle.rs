@@ -1,0 +1,107 @@
+//! The cluster's secrets as a transferable bundle, for a joining controller or a Kubernetes Secret.
+
+use std::io;
+use std::path::Path;
+use std::str;
+
+use bytes::Bytes;
+use xds_api::maille::v1::SecretsResponse;
+
+use super::init::{InitError, PEER_CA_LIFETIME, check_unused, write};
+use super::names;
+use super::secrets::{ClusterSecrets, SecretsError, read, read_secret, read_text};
+use crate::config::parse_trust_domain;
+use crate::security::pki;
+use crate::security::pki::{P256Key, SubjectNames, Validity};
+
+/// Generates the secrets of a new cluster, with the given key-encryption key.
+pub fn new_secrets(trust_domain: &str, kek: &[u8; 32]) -> Result<SecretsResponse, InitError> {
+    parse_trust_domain(trust_domain).map_err(InitError::TrustDomain)?;
+    let cluster_id = uuid::Uuid::new_v4().to_string();
+    let key = P256Key::generate()?;
+    let names = SubjectNames {
+        common_name: format!("Maille peer CA {cluster_id}"),
+        ..SubjectNames::default()
+    };
+    let validity = Validity::starting_at(pki::now(), PEER_CA_LIFETIME);
+    let ca = pki::self_signed(&names, validity, &key)?;
+    Ok(SecretsResponse {
+        cluster_id,
+        trust_domain: trust_domain.to_owned(),
+        peer_ca_certificate: pki::to_pem(&[ca]).into(),
+        peer_ca_key: Bytes::copy_from_slice(key.to_pem()?.as_bytes()),
+        key_encryption_key: Bytes::copy_from_slice(kek),
+    })
+}
+
+/// Reads everything that another controller needs from a secrets directory.
+pub(crate) fn read_bundle(directory: &Path) -> Result<SecretsResponse, SecretsError> {
+    // Validate first, so that corrupt secrets are not passed on.
+    ClusterSecrets::load(directory)?;
+    let secret =
+        |name: &str| read_secret(&directory.join(name)).map(|bytes| Bytes::copy_from_slice(&bytes));
+    Ok(SecretsResponse {
+        cluster_id: read_text(&directory.join(names::CLUSTER_ID))?,
+        trust_domain: read_text(&directory.join(names::TRUST_DOMAIN))?,
+        peer_ca_certificate: read(&directory.join(names::CA_CERTIFICATE))?.into(),
+        peer_ca_key: secret(names::CA_KEY)?,
+        key_encryption_key: secret(names::KEK)?,
+    })
+}
+
+/// Returns the name, mode and contents of each file of a secrets directory.
+pub fn bundle_files(bundle: &SecretsResponse) -> [(&'static str, u32, Bytes); 5] {
+    let line = |text: &str| Bytes::from(format!("{text}\n"));
+    let certificate = bundle.peer_ca_certificate.clone();
+    [
+        (names::CA_CERTIFICATE, 0o444, certificate),
+        (names::CA_KEY, 0o400, bundle.peer_ca_key.clone()),
+        (names::KEK, 0o400, bundle.key_encryption_key.clone()),
+        (names::CLUSTER_ID, 0o444, line(&bundle.cluster_id)),
+        (names::TRUST_DOMAIN, 0o444, line(&bundle.trust_domain)),
+    ]
+}
+
+/// Builds a bundle from files stored elsewhere. The error names the first file that is missing or
+/// not UTF-8.
+pub fn bundle_from_files(
+    file: impl Fn(&str) -> Option<Bytes>,
+) -> Result<SecretsResponse, &'static str> {
+    let bytes = |name: &'static str| file(name).ok_or(name);
+    let text = |name: &'static str| -> Result<String, &'static str> {
+        let bytes = bytes(name)?;
+        let text = str::from_utf8(&bytes).map_err(|_| name)?;
+        Ok(text.trim().to_owned())
+    };
+    Ok(SecretsResponse {
+        cluster_id: text(names::CLUSTER_ID)?,
+        trust_domain: text(names::TRUST_DOMAIN)?,
+        peer_ca_certificate: bytes(names::CA_CERTIFICATE)?,
+        peer_ca_key: bytes(names::CA_KEY)?,
+        key_encryption_key: bytes(names::KEK)?,
+    })
+}
+
+/// Like [`write_bundle`], but replaces an existing copy, which must have no concurrent readers.
+pub fn replace_bundle(directory: &Path, bundle: &SecretsResponse) -> Result<(), InitError> {
+    for (name, ..) in bundle_files(bundle) {
+        let path = directory.join(name);
+        match std::fs::remove_file(&path) {
+            Err(source) if source.kind() != io::ErrorKind::NotFound => {
+                return Err(InitError::Write { path, source });
+            }
+            _ => {}
+        }
+    }
+    write_bundle(directory, bundle)
+}
+
+/// Creates `directory` from a bundle, atomically.
+pub fn write_bundle(directory: &Path, bundle: &SecretsResponse) -> Result<(), InitError> {
+    check_unused(directory)?;
+    let files = bundle_files(bundle);
+    let files = files
+        .iter()
+        .map(|(name, mode, bytes)| (*name, *mode, &bytes[..]));
+    write(directory, files)
+}

@@ -1,0 +1,37 @@
+//! TLS for the controller: TLS 1.3 only, hot certificate rotation, and caller identification.
+
+mod accept;
+mod config;
+mod connect;
+mod rotating;
+mod serve;
+mod handshake_limit;
+mod handshake_queue;
+
+use std::sync::Arc;
+
+use rustls::crypto::CryptoProvider;
+
+pub(crate) use accept::TlsConnection;
+pub use accept::{AcceptLimits, Caller, accept};
+pub use config::client_builder;
+pub(crate) use config::{
+    ALGORITHMS, client_verifier, root_store, server_config, signature_methods,
+};
+pub use connect::Connector;
+pub use rotating::RotatingCertificate;
+pub use serve::{DrainHandle, Http2Limits, serve};
+
+/// The ALPN protocol of the controller's ports.
+pub const ALPN_H2: &[u8] = b"h2";
+
+/// The ALPN protocol that the Kubernetes API server uses for webhooks.
+pub(crate) const ALPN_HTTP1: &[u8] = b"http/1.1";
+
+/// Returns the aws-lc crypto provider, which prefers X25519MLKEM768.
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
+}
+
+/// The only TLS version in use.
+pub const VERSIONS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];

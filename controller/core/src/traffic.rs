@@ -1,0 +1,144 @@
+//! The traffic that proxies have reported to this controller, in memory, and the taps on them.
+//!
+//! `resolve` names both ends of a reported flow. `history` stores reports in time slots,
+//! `workload` has the histories of one workload, and `table` those of all within a memory budget.
+//! `query` filters and groups them, as far as `view` lets the user see them. `xds::traffic`
+//! receives the reports, and `fleet` merges the results of all controllers.
+
+mod resolve;
+mod view;
+mod series;
+mod slot;
+mod history;
+mod workload;
+mod changes;
+mod query;
+mod table;
+mod inventory;
+mod tap;
+#[cfg(test)]
+mod tests;
+
+pub use inventory::inventory;
+pub use query::{TrafficTotals, validate_request};
+pub use resolve::{FlowResolver, service_party, workload_party};
+pub use series::{Coverage, Series};
+pub use table::Reporter;
+pub use tap::TapSession;
+pub(crate) use tap::TapStream;
+pub use tap::validate_tap;
+pub use view::Visibility;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tonic::Status;
+use xds_api::maille::v1::{TapRequest, TrafficHereRequest, TrafficResponse};
+
+use crate::util::telemetry::Metrics;
+use controller_model::{Name, State};
+use query::Query;
+use table::TrafficTable;
+use tap::TapRegistry;
+
+/// This controller's traffic statistics and taps. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Traffic {
+    table: Arc<TrafficTable>,
+    taps: TapRegistry,
+    states: watch::Receiver<Arc<State>>,
+    controller: Arc<str>,
+}
+
+impl Traffic {
+    /// Creates an empty table for proxies that report every `interval`.
+    pub fn new(
+        states: watch::Receiver<Arc<State>>,
+        controller: &str,
+        interval: Duration,
+        metrics: &Metrics,
+    ) -> Self {
+        Self {
+            table: Arc::new(TrafficTable::new(interval, metrics)),
+            taps: TapRegistry::default(),
+            states,
+            controller: controller.into(),
+        }
+    }
+
+    /// Returns the interval at which proxies report.
+    pub fn interval(&self) -> Duration {
+        self.table.interval()
+    }
+
+    /// Returns the ID by which proxies know that this controller has received a period.
+    pub fn table_id(&self) -> u64 {
+        self.table.id()
+    }
+
+    /// Runs a query on this controller's table.
+    pub async fn query(&self, query: TrafficHereRequest) -> Result<TrafficResponse, Status> {
+        let request = validate_request(query.request.unwrap_or_default())?;
+        let (state, table) = (self.state(), self.table.clone());
+        let (visibility, live_tables) = (Visibility(query.namespaces), query.live_tables);
+        let controller = self.controller.to_string();
+        // A query over a large mesh takes tens of milliseconds.
+        let running = tokio::task::spawn_blocking(move || {
+            let clock = table.clock();
+            let query = Query::new(
+                state.mesh(),
+                &request,
+                &visibility,
+                clock,
+                query.timeline_end,
+            );
+            let mut totals = TrafficTotals::new(&request, table.interval());
+            let mut has_resent = false;
+            table.for_each(|workload| {
+                has_resent |= workload.has_copies();
+                for history in workload.histories(query.length(), &live_tables) {
+                    query.add(history, &mut totals);
+                }
+            });
+            if live_tables.is_empty() {
+                totals.add_changes(changes::select(
+                    state.changes(),
+                    &request,
+                    &visibility,
+                    clock.unix_now,
+                ));
+                if query.starts_before_the_table() {
+                    totals.add_restarted(controller);
+                }
+            }
+            Ok(TrafficResponse {
+                table_id: table.id(),
+                has_resent,
+                ..totals.finish()?
+            })
+        });
+        running
+            .await
+            .map_err(|error| Status::internal(format!("the query failed: {error}")))?
+    }
+
+    /// Taps the proxies that report to this controller, until the stream is dropped.
+    pub fn tap(&self, request: TapRequest, visibility: Visibility) -> Result<TapStream, Status> {
+        self.taps.start(self.state().mesh(), request, visibility)
+    }
+
+    /// Returns the running taps.
+    pub fn taps(&self) -> watch::Receiver<Vec<Arc<TapSession>>> {
+        self.taps.subscribe()
+    }
+
+    /// Registers a stream of reports from a workload.
+    pub fn open(&self, workload: &Name) -> Result<Reporter, Status> {
+        self.table.open(workload)
+    }
+
+    pub fn state(&self) -> Arc<State> {
+        self.states.borrow().clone()
+    }
+}

@@ -1,0 +1,9 @@
+//! Helpers for tasks, limits, logs and health, which know nothing of the mesh.
+
+pub mod clock;
+pub mod supervise;
+pub mod connection_limit;
+pub mod telemetry;
+pub mod rate_limit;
+pub mod quota;
+pub mod health;

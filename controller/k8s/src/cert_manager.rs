@@ -1,0 +1,210 @@
+//! Has an issuer of cert-manager sign the mesh's roots, through a `CertificateRequest`.
+//!
+//! The object's name derives from the key, so the next leader finds it, and an approval may take
+//! days. A request that was signed stays, as a record.
+
+use std::fmt;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use kube::api::{ApiResource, DeleteParams, DynamicObject, GroupVersionKind, PostParams};
+use kube::{Api, Client};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use tracing::debug;
+
+use controller_core::config::CertManagerConfig;
+use controller_core::identity::{RootSigner, SigningRequest};
+use controller_core::util::telemetry::error_chain;
+
+/// How long one attempt waits for the issuer. Most sign within a second.
+const SIGNING_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Bounds an attempt, also if the API server does not respond.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// An issuer of cert-manager as the external CA.
+#[derive(Debug)]
+pub struct CertManagerSigner {
+    requests: Api<DynamicObject>,
+    issuer: CertManagerConfig,
+}
+
+/// The state of a `CertificateRequest`.
+#[derive(Debug, PartialEq, Eq)]
+enum RequestState {
+    /// The certificates, as PEM.
+    Signed(String),
+    /// It may still be signed.
+    Pending(String),
+    /// It will never be signed.
+    Failed(String),
+}
+
+impl CertManagerSigner {
+    pub fn new(client: Client, issuer: CertManagerConfig) -> Self {
+        let requests = match &issuer.namespace {
+            Some(namespace) => Api::namespaced_with(client, namespace, &resource()),
+            None => Api::default_namespaced_with(client, &resource()),
+        };
+        Self { requests, issuer }
+    }
+
+    async fn attempt(
+        &self,
+        request: &SigningRequest,
+        lifetime: Duration,
+    ) -> Result<String, String> {
+        let (name, deadline) = (object_name(request), Instant::now() + SIGNING_TIMEOUT);
+        let CertManagerConfig { kind, group, .. } = &self.issuer;
+        let issuer = json!({"name": self.issuer.name, "kind": kind, "group": group});
+        let desired = DynamicObject::new(&name, &resource()).data(json!({"spec": {
+            "request": STANDARD.encode(&request.csr),
+            "isCA": true,
+            "usages": ["cert sign", "crl sign"],
+            "duration": format!("{}s", lifetime.as_secs()),
+            "issuerRef": issuer,
+        }}));
+        loop {
+            let object = self.get_or_create(&name, &desired).await;
+            let object = object.map_err(|error| describe_error(&name, &error))?;
+            let state = if object.data["spec"]["issuerRef"] == issuer {
+                request_state(&object.data["status"])
+            } else {
+                RequestState::Failed("was for another issuer".to_owned())
+            };
+            match state {
+                RequestState::Signed(pem) => return Ok(pem),
+                RequestState::Pending(_) if Instant::now() < deadline => {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+                RequestState::Pending(reason) => {
+                    return Err(format!("the CertificateRequest {name} {reason}"));
+                }
+                RequestState::Failed(reason) => {
+                    self.discard(request).await;
+                    return Err(format!("the CertificateRequest {name} {reason}"));
+                }
+            }
+        }
+    }
+
+    async fn get_or_create(&self, name: &str, new: &DynamicObject) -> kube::Result<DynamicObject> {
+        match self.requests.get_opt(name).await? {
+            Some(object) => Ok(object),
+            None => self.requests.create(&PostParams::default(), new).await,
+        }
+    }
+}
+
+impl fmt::Display for CertManagerSigner {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "the {} {}", self.issuer.kind, self.issuer.name)
+    }
+}
+
+impl RootSigner for CertManagerSigner {
+    fn sign<'a>(
+        &'a self,
+        request: &'a SigningRequest,
+        lifetime: Duration,
+    ) -> BoxFuture<'a, Result<String, String>> {
+        let timed_out = |_| Err("the API server does not respond".to_owned());
+        tokio::time::timeout(ATTEMPT_TIMEOUT, self.attempt(request, lifetime))
+            .map(move |result| result.unwrap_or_else(timed_out))
+            .boxed()
+    }
+
+    fn discard<'a>(&'a self, request: &'a SigningRequest) -> BoxFuture<'a, ()> {
+        async move {
+            let (name, params) = (object_name(request), DeleteParams::default());
+            let deleting = self.requests.delete(&name, &params);
+            // The next attempt finds the object, and tries again.
+            if let Ok(Err(error)) = tokio::time::timeout(SIGNING_TIMEOUT, deleting).await {
+                debug!(name, %error, "cannot delete the CertificateRequest");
+            }
+        }
+        .boxed()
+    }
+}
+
+fn resource() -> ApiResource {
+    let kind = GroupVersionKind::gvk("cert-manager.io", "v1", "CertificateRequest");
+    ApiResource::from_gvk(&kind)
+}
+
+fn object_name(request: &SigningRequest) -> String {
+    format!("maille-root-{}", request.id)
+}
+
+fn describe_error(name: &str, error: &kube::Error) -> String {
+    match error {
+        kube::Error::Api(status) if status.code == 404 => format!(
+            "cannot create the CertificateRequest {name}; check that cert-manager is installed"
+        ),
+        _ => format!(
+            "cannot submit the CertificateRequest {name}: {}",
+            error_chain(error)
+        ),
+    }
+}
+
+fn request_state(status: &Value) -> RequestState {
+    let conditions = status["conditions"].as_array().into_iter().flatten();
+    let find = |kind: &str| conditions.clone().find(|it| it["type"] == kind);
+    let holds = |kind: &str| find(kind).filter(|it| it["status"] == "True");
+    let message = |it: &Value| {
+        it["message"]
+            .as_str()
+            .unwrap_or("no reason given")
+            .to_owned()
+    };
+    let pem = |field: &str| {
+        let bytes = STANDARD.decode(status[field].as_str().unwrap_or_default());
+        String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
+    };
+    let ready = find("Ready");
+    let failed = ready.filter(|it| it["reason"] == "Failed");
+    if let Some(denied) = holds("Denied") {
+        RequestState::Failed(format!("was denied: {}", message(denied)))
+    } else if let Some(failed) = holds("InvalidRequest").or(failed) {
+        RequestState::Failed(format!("failed: {}", message(failed)))
+    } else if holds("Ready").is_some() {
+        RequestState::Signed(format!("{}\n{}", pem("certificate"), pem("ca")))
+    } else if holds("Approved").is_none() {
+        let text = "is not approved; check that cert-manager runs, and its approval policy";
+        RequestState::Pending(text.to_owned())
+    } else {
+        let reason = ready.map_or("no issuer has responded".to_owned(), message);
+        RequestState::Pending(format!("is pending: {reason}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use RequestState::{Failed, Pending, Signed};
+
+    #[test]
+    fn conditions_give_the_state_and_its_cause() {
+        let state = |conditions: &[(&str, &str, &str)]| {
+            let conditions = conditions.iter().map(|(kind, status, reason)| {
+                json!({"type": kind, "status": status, "reason": reason, "message": "why"})
+            });
+            let conditions: Value = conditions.collect();
+            request_state(&json!({"conditions": conditions, "certificate": "YQ==", "ca": "Yg=="}))
+        };
+        let approved = ("Approved", "True", "");
+        assert!(matches!(state(&[]), Pending(text) if text.contains("not approved")));
+        assert!(matches!(state(&[approved]), Pending(text) if text.contains("no issuer")));
+        let ready = |status, reason| state(&[approved, ("Ready", status, reason)]);
+        assert_eq!(ready("False", "Pending"), Pending("is pending: why".into()));
+        assert_eq!(ready("False", "Failed"), Failed("failed: why".into()));
+        assert_eq!(ready("True", "Issued"), Signed("a\nb".into()));
+        let denied = state(&[("Denied", "True", "")]);
+        assert_eq!(denied, Failed("was denied: why".into()));
+    }
+}

@@ -1,0 +1,149 @@
+//! Makes the edits that could detach a policy fail while no controller can warn about them.
+//!
+//! The chart's protection webhooks admit everything without a controller. The leader copies them to
+//! `maille-guard` with `failurePolicy: Fail`, but only for the namespaces that policies depend on.
+//! A controller admits every request of these copies, and warns through the originals.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::admissionregistration::v1::{
+    MatchCondition, ValidatingWebhook, ValidatingWebhookConfiguration,
+};
+use kube::api::{Patch, PatchParams};
+use kube::{Api, Client};
+use serde_json::json;
+use xds_api::node::PROTECTION_LEVEL;
+
+use super::FIELD_MANAGER;
+use super::webhooks::VALIDATOR;
+use controller_model::policies::policy_attachment::target_key;
+use controller_model::{Kind, Mesh, ObjectKey};
+
+const GUARD: &str = "maille-guard";
+const SOURCE_SUFFIX: &str = ".protection.maille.dev";
+/// Longer than that of a warning, because a late response rejects the edit.
+const TIMEOUT_SECONDS: i32 = 10;
+/// CEL parses at most 100,000 characters. With more namespaces than this, all are guarded.
+const MAX_NAMESPACES: usize = 1_000;
+
+/// Returns the namespaces of the policies that an edit can detach, and of their routes' parents.
+pub(super) fn namespaces(mesh: &Mesh) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    if mesh.level() < PROTECTION_LEVEL {
+        return found;
+    }
+    for policy in mesh.protective_policies(|_| true) {
+        if let Some(target) = mesh.any_policy_target(&policy) {
+            let route = target_key(&policy.name, target);
+            let parents = mesh.parents_of(&route).iter();
+            let parents = parents.filter_map(|it| it.gateway(&route.name));
+            let names = parents.map(|it| it.name).chain(mesh.gateways_of(&route));
+            found.extend(names.map(|it| it.namespace));
+        } else if covers_namespace(mesh, &policy) {
+            continue;
+        }
+        found.insert(policy.name.namespace);
+    }
+    found
+}
+
+/// Returns whether a policy without a target has no selector either.
+fn covers_namespace(mesh: &Mesh, policy: &ObjectKey) -> bool {
+    let entry = mesh.authorization_policies().get(&policy.name);
+    policy.kind() == Kind::AuthorizationPolicy
+        && entry.is_some_and(|it| it.object.spec.selector.is_none())
+}
+
+/// Updates the guard's webhooks. An installation without the guard is not an error.
+pub(super) async fn reconcile(
+    client: Client,
+    namespaces: BTreeSet<String>,
+) -> Result<(), kube::Error> {
+    let api: Api<ValidatingWebhookConfiguration> = Api::all(client);
+    let (Some(guard), Some(validator)) = (api.get_opt(GUARD).await?, api.get_opt(VALIDATOR).await?)
+    else {
+        return Ok(());
+    };
+    let desired = webhooks(validator.webhooks.unwrap_or_default(), &namespaces);
+    if guard.webhooks.unwrap_or_default() == desired {
+        return Ok(());
+    }
+    let parameters = PatchParams {
+        field_manager: Some(FIELD_MANAGER.to_owned()),
+        ..PatchParams::default()
+    };
+    let patch = Patch::Merge(json!({"webhooks": desired}));
+    api.patch(GUARD, &parameters, &patch).await.map(drop)
+}
+
+fn webhooks(
+    sources: Vec<ValidatingWebhook>,
+    namespaces: &BTreeSet<String>,
+) -> Vec<ValidatingWebhook> {
+    let copy = |mut webhook: ValidatingWebhook| {
+        webhook.name = format!(
+            "{}.guard.maille.dev",
+            webhook.name.strip_suffix(SOURCE_SUFFIX)?
+        );
+        webhook.failure_policy = Some("Fail".to_owned());
+        webhook.client_config.service.as_mut()?.path = Some("/guard".to_owned());
+        webhook.timeout_seconds = Some(TIMEOUT_SECONDS);
+        webhook
+            .match_conditions
+            .get_or_insert_default()
+            .push(MatchCondition {
+                name: "guarded".to_owned(),
+                expression: condition(namespaces),
+            });
+        (!namespaces.is_empty()).then_some(webhook)
+    };
+    sources.into_iter().filter_map(copy).collect()
+}
+
+/// Builds the CEL that matches the objects in some namespaces, and those that attach to them.
+fn condition(namespaces: &BTreeSet<String>) -> String {
+    if namespaces.len() > MAX_NAMESPACES {
+        return "request.?namespace.orValue('') != ''".to_owned();
+    }
+    let parents = "[object, oldObject].exists(it, it != null && (it.?spec.?parentRef.?namespace.orValue('') == name || it.?spec.?parentRefs.orValue([]).exists(parent, parent.?namespace.orValue('') == name)))";
+    format!(
+        "{}.exists(name, request.?namespace.orValue('') == name || {parents})",
+        json!(namespaces)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use controller_model::Command;
+    use controller_model::testing::{TestLog, puts};
+
+    #[test]
+    fn only_the_namespaces_on_which_a_policy_depends_are_guarded() {
+        let policy = |namespace: &str, spec: &str| {
+            format!(
+                "---\n{{apiVersion: maille.dev/v1alpha1, kind: AuthorizationPolicy, \
+                 metadata: {{name: p, namespace: {namespace}}}, spec: {{rules: [{{}}], {spec}}}}}\n"
+            )
+        };
+        let route = "---\n{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, \
+            metadata: {name: r, namespace: routed}, spec: {parentRefs: [{name: g, namespace: edge}]}}\n";
+        let objects = [
+            policy("whole", ""),
+            policy("audited", "audit: true, targetRef: {name: web}"),
+            policy("selected", "selector: {matchLabels: {app: web}}"),
+            policy("routed", "targetRef: {kind: HTTPRoute, name: r}"),
+            route.to_owned(),
+        ];
+        let Command::WriteObjects(write) = puts(&objects.concat()) else {
+            unreachable!();
+        };
+        for (level, expected) in [(3, &[][..]), (4, &["edge", "routed", "selected"])] {
+            let mut log = TestLog::new();
+            log.set_level(level);
+            let found = namespaces(&log.state.mesh().with_write(&write));
+            assert_eq!(Vec::from_iter(found), expected);
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! The task that syncs Kubernetes objects into the Raft log. Runs on the leader only.
+//!
+//! `sources` produces watch events, `session` applies them to `resource_index` and `pending`, and
+//! `pending` diffs the observed objects against the committed state. `certificates` fetches the
+//! Secrets and ConfigMaps of gateways.
+
+mod certificates;
+mod etcd_restore;
+mod finalize;
+mod gateway_sources;
+mod metrics;
+pub(super) mod pending;
+pub(super) mod resource_index;
+mod session;
+mod sources;
+mod watch_set;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kube::Client;
+use tokio::sync::watch;
+use tracing::{debug, info, warn};
+
+use super::gateways::GatewaySupport;
+use super::gateways::deployed::DeployedGateways;
+use super::gateways::provisioner::Provisioner;
+use super::ingresses::IngressSync;
+use super::status::limited_proxies;
+use super::status::writer::{AckSource, StatusWriter};
+use controller_core::consensus::LeaderConsensus;
+use controller_core::consensus::handover::OpenHandovers;
+use controller_core::util::supervise::Stage;
+use controller_model::{ApplyResult, Command, Observe, Proposal, State};
+
+pub use metrics::K8sSyncMetrics;
+use pending::PendingChanges;
+use session::SyncSession;
+
+/// Delay after a failed proposal.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Task that syncs Kubernetes objects into the Raft log while this controller is the leader.
+pub struct K8sSyncer {
+    client: Client,
+    log: Arc<dyn LeaderConsensus>,
+    acks: Arc<dyn AckSource>,
+    author: String,
+    metrics: K8sSyncMetrics,
+    /// `None` unless gateways are enabled.
+    gateways: Option<GatewaySupport>,
+    /// The `linkerd_domain` of meshed pods.
+    linkerd_domain: Option<String>,
+}
+
+impl std::fmt::Debug for K8sSyncer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("K8sSyncer")
+            .field("author", &self.author)
+            .finish_non_exhaustive()
+    }
+}
+
+impl K8sSyncer {
+    /// Creates the task without starting it.
+    pub fn new(
+        client: Client,
+        log: Arc<dyn LeaderConsensus>,
+        acks: Arc<dyn AckSource>,
+        controller: &str,
+        metrics: K8sSyncMetrics,
+    ) -> Self {
+        Self {
+            client,
+            log,
+            acks,
+            author: format!("controller {controller}"),
+            metrics,
+            gateways: None,
+            linkerd_domain: None,
+        }
+    }
+
+    /// Enables ingress gateways if `gateways` is set.
+    #[must_use]
+    pub fn with_gateways(self, gateways: Option<GatewaySupport>) -> Self {
+        Self { gateways, ..self }
+    }
+
+    /// Makes the pods' proxies set Linkerd's identity header if `domain` is set.
+    #[must_use]
+    pub fn with_linkerd_domain(mut self, domain: Option<&str>) -> Self {
+        self.linkerd_domain = domain.map(str::to_owned);
+        self
+    }
+
+    /// Runs until the stage stops.
+    pub fn start(self, stage: &Stage) {
+        stage.spawn_until_stopped("kubernetes", self.run());
+    }
+
+    async fn run(self) {
+        let mut terms = self.log.term();
+        loop {
+            self.metrics.observing.set(0);
+            self.metrics.unconfirmed.clear();
+            self.metrics.set_unaddressed(0);
+            let Ok(Some(term)) = terms.wait_for(Option::is_some).await.map(|term| *term) else {
+                return;
+            };
+            self.metrics.observing.set(1);
+            info!(term, "watching Kubernetes");
+            tokio::select! {
+                lost = terms.wait_for(|now| *now != Some(term)) => if lost.is_err() { return },
+                () = self.run_term(term) => {}
+            }
+        }
+    }
+
+    /// Syncs during one Raft term. Starts with a full list, and lists again after an etcd restore.
+    async fn run_term(&self, term: u64) {
+        let mut states = self.log.state();
+        // Read barrier: lists are diffed against the state, which must include all writes of
+        // earlier leaders.
+        while let Err(error) = self.log.read().await {
+            debug!(term, failure = %error, "waiting for the entries of earlier terms to be applied");
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        // Service account identities need the trust domain, which the cluster's first entry sets.
+        let ready = states.wait_for(|state| !state.mesh().original_domain().is_empty());
+        let Ok(trust_domain) = ready
+            .await
+            .map(|state| state.mesh().original_domain().to_owned())
+        else {
+            return;
+        };
+        let mut version = etcd_restore::newest_version(&committed_state(&states));
+        let mut pending = PendingChanges::default();
+        loop {
+            let mut session = SyncSession::new(self, term, trust_domain.clone());
+            session.pending = pending;
+            let deployed = watch::Sender::default();
+            let (limited, entries) = (watch::Sender::default(), session.entries.subscribe());
+            let status_writer = StatusWriter {
+                client: self.client.clone(),
+                acks: Arc::clone(&self.acks),
+                entries: session.entries.subscribe(),
+                states: self.log.state(),
+                deployed: deployed.subscribe(),
+                limited: limited.subscribe(),
+            };
+            let ingresses = IngressSync {
+                client: self.client.clone(),
+                is_enabled: self.gateways.as_ref().is_some_and(|it| it.config.ingresses),
+                states: self.log.state(),
+                deployed: deployed.subscribe(),
+            };
+            let commit = |batch| Box::pin(self.propose(Observe { term, ..batch }));
+            let restored = etcd_restore::wait_for_restore(&self.client, version);
+            let restored = tokio::select! {
+                restored = session.run(&mut states, restored) => restored,
+                () = status_writer.run() => None,
+                () = limited_proxies::poll(&*self.acks, self.log.state(), limited) => None,
+                () = self.provision(deployed) => None,
+                () = Box::pin(ingresses.run(commit)) => None,
+                () = finalize::run(&*self.log, entries) => None,
+            };
+            let Some(restored) = restored else { return };
+            version = restored;
+            let newest = etcd_restore::newest_version(&committed_state(&states));
+            pending = PendingChanges::after_restore(newest);
+        }
+    }
+
+    /// Provisions Gateways until the future is dropped.
+    async fn provision(&self, deployed: watch::Sender<Option<DeployedGateways>>) {
+        let Some(support) = self.gateways.clone() else {
+            return std::future::pending().await;
+        };
+        let provisioner = Provisioner::new(self.client.clone(), support);
+        Box::pin(provisioner.run(self.log.state(), deployed)).await;
+    }
+
+    /// Proposes a batch and returns the result of applying it.
+    async fn propose(&self, observe: Observe) -> Result<ApplyResult, String> {
+        let (count, term) = (observe.len() as u64, observe.term);
+        let proposal = Proposal {
+            author: self.author.clone(),
+            client: String::new(),
+            sequence: 0,
+            time_millis: 0,
+            command: Command::Observe(observe),
+        };
+        let handovers = OpenHandovers::begin(&*self.log, || self.acks.proxies(), &proposal.command);
+        let handovers = handovers.await.map_err(|error| error.to_string())?;
+        let applied = self.log.propose_as_leader(proposal).await;
+        let applied = applied.map_err(|error| error.to_string())?;
+        for warning in handovers.finish(&*self.log).await {
+            warn!("{warning}");
+        }
+        let applied = applied
+            .into_result()
+            .map_err(|rejection| rejection.message)?;
+        self.metrics.batches.inc();
+        self.metrics.objects.inc_by(count);
+        self.metrics.skipped.inc_by(applied.skipped.into());
+        debug!(term, count, skipped = applied.skipped, "observed");
+        Ok(applied)
+    }
+}
+
+/// Clones the committed state, to release the borrow. A borrow blocks applying entries, and soon
+/// all of Raft. A slow list would then cause an election, and the next leader would start with the
+/// same list.
+fn committed_state(states: &watch::Receiver<Arc<State>>) -> Arc<State> {
+    states.borrow().clone()
+}

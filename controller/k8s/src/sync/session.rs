@@ -1,0 +1,451 @@
+//! One run of the sync loop: applies watch events to the pending changes, and commits them in
+//! batches.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tracing::{error, info, warn};
+use xds_api::node::PROTECTION_LEVEL;
+
+use super::certificates::CertificateSync;
+use super::gateway_sources::{disabled, namespace_labels, touched};
+use super::pending::{ListOutcome, ObservedItem, PendingChanges};
+use super::resource_index::{ResourceEntries, ResourceIndex};
+use super::sources::{
+    EventStream, Localities, WatchEvent, custom_resources, namespaces, nodes, pods, poll_versions,
+    services, slices,
+};
+use super::watch_set::WatchSet;
+use super::{K8sSyncer, RETRY_INTERVAL, committed_state};
+use crate::client::versions::{ApiVersions, ServedVersions};
+use crate::client::watch::WatchedKind;
+use crate::translate::reference_grant::ReferenceGrants;
+use controller_core::jwks::prefetch_keys;
+use controller_model::Command;
+use controller_model::kinds::gateway::GATEWAY_LEVEL;
+use controller_model::{Kind, Name, Observe, State};
+
+/// Delay after a commit. The first change is proposed at once, and those that follow are batched: a
+/// rollout causes dozens within milliseconds.
+const BATCH_DELAY: Duration = Duration::from_millis(5);
+/// How long changes wait for the first lists of policies, once the API server responds. A kind that
+/// cannot be listed must not keep every new pod from starting.
+const POLICY_LIST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The sync state of one term.
+pub(super) struct SyncSession<'a> {
+    syncer: &'a K8sSyncer,
+    term: u64,
+    trust_domain: String,
+    localities: Localities,
+    index: ResourceIndex,
+    /// Publishes the resources to the status writer.
+    pub(super) entries: watch::Sender<ResourceEntries>,
+    pub(super) pending: PendingChanges,
+    /// The node of each pod.
+    pod_nodes: BTreeMap<Name, String>,
+    versions: ApiVersions,
+    /// Kinds whose list and watch must be restarted.
+    to_relist: BTreeSet<WatchedKind>,
+    /// When to retry after a failed proposal.
+    retry_at: Option<Instant>,
+    /// When to stop waiting for the first lists of policies.
+    list_deadline: Option<Instant>,
+    /// `None` unless gateways are enabled.
+    certificates: Option<CertificateSync>,
+}
+
+impl<'a> SyncSession<'a> {
+    pub(super) fn new(syncer: &'a K8sSyncer, term: u64, trust_domain: String) -> Self {
+        let sealer = syncer
+            .gateways
+            .as_ref()
+            .map(|support| support.sealer.clone());
+        Self {
+            certificates: sealer.map(|sealer| CertificateSync::new(&syncer.client, sealer)),
+            syncer,
+            term,
+            trust_domain,
+            localities: Localities::default(),
+            index: ResourceIndex::default(),
+            entries: watch::Sender::default(),
+            pending: PendingChanges::default(),
+            pod_nodes: BTreeMap::new(),
+            versions: ApiVersions::default(),
+            to_relist: BTreeSet::new(),
+            retry_at: None,
+            list_deadline: None,
+        }
+    }
+
+    /// Syncs until `restored` completes, and returns its result. Returns only between proposals, so
+    /// that none can follow a later observation. Returns `None` if there is nothing left to watch.
+    pub(super) async fn run(
+        &mut self,
+        states: &mut watch::Receiver<Arc<State>>,
+        restored: impl Future<Output = u64>,
+    ) -> Option<u64> {
+        let mut watches = WatchSet::default();
+        let kinds = [
+            WatchedKind::Nodes,
+            WatchedKind::Namespaces,
+            WatchedKind::Pods,
+            WatchedKind::Slices,
+            WatchedKind::Versions,
+        ];
+        let state = committed_state(states);
+        self.index.has_gateways = self.supports_gateways(&state);
+        self.index.is_protected = is_protected(&state);
+        for kind in kinds.into_iter().chain(self.initial_kinds(&state)) {
+            watches.insert(kind, self.watch(kind));
+        }
+        drop(state);
+        self.pending.await_policy_inputs();
+        self.process_events(watches, states, restored).await
+    }
+
+    /// Returns the kinds of object that are watched from the start. Routes and ReferenceGrants are
+    /// watched once their versions are known.
+    fn initial_kinds(&self, state: &State) -> Vec<WatchedKind> {
+        let is_needed = |kind: Kind| match &self.syncer.gateways {
+            _ if !kind.is_gateway_kind() => !kind.is_route() && kind != Kind::ServiceImport,
+            Some(_) => kind != Kind::ReferenceGrant,
+            None => state.observed().keys().any(|key| key.kind() == kind),
+        };
+        let needed = Kind::ALL.into_iter().filter(|kind| is_needed(*kind));
+        needed.map(WatchedKind::Objects).collect()
+    }
+
+    /// Whether gateways are enabled, and all controllers support them.
+    fn supports_gateways(&self, state: &State) -> bool {
+        self.syncer.gateways.is_some() && state.mesh().level() >= GATEWAY_LEVEL
+    }
+
+    /// Translates routes and BackendTLSPolicies again once the feature level changes the result.
+    fn follow_feature_level(&mut self, state: &State) {
+        if !self.index.is_protected && is_protected(state) {
+            self.index.is_protected = true;
+            let has_grants = self.certificates.is_some();
+            let kinds = Kind::ALL.into_iter();
+            let kinds =
+                kinds.filter(|it| it.is_route() || (has_grants && *it == Kind::ReferenceGrant));
+            self.to_relist.extend(kinds.map(WatchedKind::Objects));
+        }
+        if !self.index.has_gateways && self.supports_gateways(state) {
+            self.index.has_gateways = true;
+            let kinds = Kind::ALL.into_iter();
+            let kinds = kinds.filter(|kind| kind.is_route() || *kind == Kind::BackendTlsPolicy);
+            self.to_relist.extend(kinds.map(WatchedKind::Objects));
+        }
+    }
+
+    /// Applies changed grants to the routes, also to the committed versions of rejected ones.
+    fn follow_grants(&mut self, state: &State) {
+        for seen in self.index.reevaluate_routes() {
+            self.pending.upsert(seen);
+        }
+        for change in self.index.reevaluate_rejected_routes(state) {
+            match change {
+                Ok(seen) => self.pending.upsert(seen),
+                Err(key) => self.pending.delete(key),
+            }
+        }
+    }
+
+    /// Whether nothing waits for a change of the committed state.
+    fn is_idle(&self, state: &State) -> bool {
+        let certificates = self.certificates.as_ref();
+        self.pending.is_empty()
+            && certificates.is_none_or(|sync| sync.is_current(state.mesh()))
+            && self.index.is_protected == is_protected(state)
+    }
+
+    /// Runs the sync loop on the given watches.
+    async fn process_events(
+        &mut self,
+        mut watches: WatchSet,
+        states: &mut watch::Receiver<Arc<State>>,
+        restored: impl Future<Output = u64>,
+    ) -> Option<u64> {
+        let mut restored = std::pin::pin!(restored);
+        loop {
+            let unaddressed = states.borrow().mesh().unaddressed_count();
+            self.syncer.metrics.set_unaddressed(unaddressed);
+            let certificates = self
+                .certificates
+                .as_ref()
+                .filter(|_| self.retry_at.is_none());
+            let fetch_at = certificates.and_then(|sync| sync.retry_at);
+            tokio::select! {
+                next = watches.next() => match next {
+                    Some(events) => self.handle_events(events, &committed_state(states)),
+                    None => return None,
+                },
+                // An object from `maille apply` that blocked a pending change may be gone.
+                changed = states.changed() => match changed {
+                    Ok(()) if self.is_idle(&committed_state(states)) => continue,
+                    Ok(()) => {}
+                    Err(_) => return None,
+                },
+                version = &mut restored => return Some(version),
+                () = sleep_until_some(self.retry_at) => self.retry_at = None,
+                () = sleep_until_some(self.list_deadline) => self.stop_awaiting_lists(),
+                () = sleep_until_some(fetch_at) => {}
+            }
+            self.follow_feature_level(&committed_state(states));
+            self.follow_grants(&committed_state(states));
+            let entries = self.index.entries();
+            self.entries.send_if_modified(|published| {
+                let differs = !published.ptr_eq(entries);
+                published.clone_from(entries);
+                differs
+            });
+            for kind in std::mem::take(&mut self.to_relist) {
+                watches.insert(kind, self.watch(kind));
+            }
+            if watches.read_during(self.commit_pending(states)).await {
+                watches.read_during(tokio::time::sleep(BATCH_DELAY)).await;
+            }
+        }
+    }
+
+    fn stop_awaiting_lists(&mut self) {
+        self.list_deadline = None;
+        for kind in self.pending.stop_awaiting() {
+            warn!(
+                kind = kind.name(),
+                "cannot list this kind; applying other changes with its last known objects"
+            );
+        }
+    }
+
+    fn watch(&self, kind: WatchedKind) -> EventStream {
+        let client = self.syncer.client.clone();
+        match kind {
+            WatchedKind::Namespaces => namespaces(client),
+            WatchedKind::Objects(Kind::Service) => services(client),
+            WatchedKind::Objects(kind) if kind.is_gateway_kind() && self.certificates.is_none() => {
+                disabled(kind)
+            }
+            WatchedKind::Objects(Kind::Namespace) => namespace_labels(client),
+            WatchedKind::Objects(Kind::Secret) => touched::<Secret>(client, Kind::Secret),
+            WatchedKind::Objects(Kind::ConfigMap) => touched::<ConfigMap>(client, Kind::ConfigMap),
+            WatchedKind::Objects(_) | WatchedKind::Grants => {
+                custom_resources(client, kind, &self.versions.api_version(kind))
+            }
+            WatchedKind::Versions => poll_versions(client),
+            WatchedKind::Pods => pods(
+                client,
+                self.trust_domain.clone(),
+                self.syncer.linkerd_domain.clone(),
+                self.localities.clone(),
+            ),
+            WatchedKind::Slices => slices(client),
+            WatchedKind::Nodes => nodes(client, self.localities.clone()),
+        }
+    }
+
+    fn handle_events(&mut self, events: Vec<WatchEvent>, state: &State) {
+        for event in events {
+            match event {
+                WatchEvent::Upserted(seen) => self.pending.upsert(seen),
+                WatchEvent::Deleted(key) => self.pending.delete(key),
+                WatchEvent::List(kind, mut seen) => {
+                    if kind == WatchedKind::Pods {
+                        self.assign_localities(&mut seen, state);
+                    }
+                    self.apply_list(kind, seen, state);
+                }
+                WatchEvent::PodNode(name, Some(node)) => drop(self.pod_nodes.insert(name, node)),
+                WatchEvent::PodNode(name, None) => drop(self.pod_nodes.remove(&name)),
+                WatchEvent::NodeLocality(node, locality) => {
+                    self.set_node_locality(&node, &locality, state)
+                }
+                WatchEvent::Zones(zones) => self.pending.set_zones(zones),
+                WatchEvent::ResourceList(WatchedKind::Objects(kind), objects) => {
+                    let seen = self.index.apply_list(kind, objects);
+                    self.apply_list(WatchedKind::Objects(kind), seen, state);
+                }
+                WatchEvent::ResourceUpserted(WatchedKind::Objects(kind), object) => {
+                    match self.index.put(kind, *object) {
+                        Ok(seen) => self.pending.upsert(seen),
+                        Err(key) => self.pending.delete(key),
+                    }
+                }
+                WatchEvent::ResourceDeleted(WatchedKind::Objects(kind), object) => {
+                    self.pending.delete(self.index.remove(kind, &object));
+                }
+                WatchEvent::ResourceList(_, grants) => {
+                    self.index.update_grants(|all| all.apply_list(grants))
+                }
+                WatchEvent::ResourceUpserted(_, grant) => {
+                    self.index.update_grants(|grants| grants.put(*grant))
+                }
+                WatchEvent::ResourceDeleted(_, grant) => {
+                    self.index.update_grants(|grants| grants.remove(&grant))
+                }
+                WatchEvent::Touched(kind, name) => {
+                    if let Some(certificates) = &mut self.certificates {
+                        certificates.mark_stale(kind, name);
+                    }
+                }
+                WatchEvent::KindNotServed(WatchedKind::Grants) => {
+                    self.index.update_grants(ReferenceGrants::mark_unavailable)
+                }
+                WatchEvent::KindNotServed(kind) => self.pending.mark_listed(kind),
+                WatchEvent::ServedVersions(served) => self.select_versions(&served, state),
+            }
+        }
+    }
+
+    fn select_versions(&mut self, served: &ServedVersions, state: &State) {
+        for kind in self.versions.choose(served) {
+            info!(
+                ?kind,
+                version = self.versions.api_version(kind),
+                "watching this API version"
+            );
+            self.to_relist.insert(kind);
+            if kind == WatchedKind::Grants && self.syncer.gateways.is_some() {
+                self.to_relist
+                    .insert(WatchedKind::Objects(Kind::ReferenceGrant));
+            }
+        }
+        for kind in self.versions.removed_kinds(served) {
+            self.remove_kind(kind, state);
+        }
+    }
+
+    /// Deletes all objects of a kind that the cluster has stopped serving.
+    fn remove_kind(&mut self, kind: Kind, state: &State) {
+        if state.observed().keys().any(|key| key.kind() == kind) {
+            let empty = self.index.apply_list(kind, Vec::new());
+            self.apply_list(WatchedKind::Objects(kind), empty, state);
+        }
+    }
+
+    fn apply_list(&mut self, kind: WatchedKind, seen: Vec<ObservedItem>, state: &State) {
+        if matches!(kind, WatchedKind::Namespaces | WatchedKind::Pods) {
+            let deadline = Instant::now() + POLICY_LIST_TIMEOUT;
+            self.list_deadline.get_or_insert(deadline);
+        }
+        let count = seen.len();
+        match self.pending.apply_list(kind, seen, state) {
+            ListOutcome::Accepted => {
+                self.syncer.metrics.set_unconfirmed(kind, 0);
+                info!(?kind, count, "listed");
+            }
+            ListOutcome::Unconfirmed { missing, total: of } => {
+                self.syncer.metrics.set_unconfirmed(kind, missing);
+                self.to_relist.insert(kind);
+                error!(
+                    ?kind,
+                    missing,
+                    of,
+                    "too many known objects are missing from a Kubernetes list; deleting nothing until a second list confirms it"
+                );
+            }
+        }
+    }
+
+    /// Sets the listed pods' localities from the current nodes, which may have changed while the
+    /// list was read. Pods on a node that is not known yet keep their locality.
+    fn assign_localities(&mut self, seen: &mut [ObservedItem], state: &State) {
+        let localities = self.localities.lock();
+        self.pod_nodes.clear();
+        for item in seen {
+            let ObservedItem::Pod(pod) = item else {
+                continue;
+            };
+            let committed = state.mesh().instances().get(&pod.name);
+            let committed = committed.map(|entry| &entry.instance);
+            let committed = committed.filter(|committed| committed.node == pod.node);
+            let locality = localities.get(&pod.node);
+            let locality = locality.or(committed.map(|committed| &committed.locality));
+            pod.locality = locality.cloned().unwrap_or_default();
+            self.pod_nodes.insert(pod.name.clone(), pod.node.clone());
+        }
+    }
+
+    /// Updates the locality of all pods on a node.
+    fn set_node_locality(&mut self, node: &str, locality: &str, state: &State) {
+        for (name, pod_node) in &self.pod_nodes {
+            if pod_node == node
+                && let Some(mut pod) = self.pending.pod(name, state)
+                && pod.locality != locality
+            {
+                pod.locality = locality.to_owned();
+                self.pending.upsert(ObservedItem::Pod(Box::new(pod)));
+            }
+        }
+    }
+
+    /// Builds the next batch, with the Secrets and ConfigMaps that its objects reference.
+    async fn next_batch(&mut self, state: &State) -> Observe {
+        let batch = self.pending.next_batch(self.term, state);
+        let Some(certificates) = &mut self.certificates else {
+            return batch;
+        };
+        if certificates.refresh(state, &batch, &mut self.pending).await {
+            self.pending.next_batch(self.term, state)
+        } else {
+            batch
+        }
+    }
+
+    /// Proposes batches until no difference remains, or until one fails, because later events may
+    /// fix the failure. Returns whether anything was committed.
+    async fn commit_pending(&mut self, states: &mut watch::Receiver<Arc<State>>) -> bool {
+        let mut committed_any = false;
+        while self.retry_at.is_none() {
+            let state = states.borrow().clone();
+            let observe = self.next_batch(&state).await;
+            if observe.is_empty() {
+                break;
+            }
+            let mut objects = observe.objects.iter();
+            if objects.any(|object| object.key.kind() == Kind::JwtPolicy) {
+                let (log, command) = (&*self.syncer.log, Command::Observe(observe.clone()));
+                prefetch_keys(log, &self.syncer.author, command).await;
+            }
+            match self.syncer.propose(observe.clone()).await {
+                Ok(applied) => {
+                    committed_any = true;
+                    self.pending.mark_committed(&observe);
+                    if applied.skipped as usize == observe.len() {
+                        self.pending.mark_skipped(&observe);
+                    }
+                    // The next diff must be against the state that includes this batch.
+                    let caught_up = states.wait_for(|state| state.mesh().index() >= applied.index);
+                    if caught_up.await.is_err() {
+                        break;
+                    }
+                }
+                Err(error) => {
+                    warn!(term = self.term, failure = %error, "cannot commit changes from Kubernetes; retrying");
+                    self.retry_at = Some(Instant::now() + RETRY_INTERVAL);
+                }
+            }
+        }
+        committed_any
+    }
+}
+
+fn is_protected(state: &State) -> bool {
+    state.mesh().level() >= PROTECTION_LEVEL
+}
+
+/// Sleeps until `time`, or forever if it is `None`.
+async fn sleep_until_some(time: Option<Instant>) {
+    match time {
+        Some(time) => tokio::time::sleep_until(time).await,
+        None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,509 @@
+//! The event sources of the sync loop: one stream of translated watch events per kind.
+
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::StreamExt;
+use futures_util::stream::{self, BoxStream};
+use http::StatusCode;
+use k8s_openapi::api::core::v1 as core;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::api::DynamicObject;
+use kube::runtime::watcher::{Config, Event};
+use kube::{Api, Client, Resource, ResourceExt};
+use serde::de::DeserializeOwned;
+
+use super::pending::{ItemKey, ObservedItem};
+use crate::client::versions::ServedVersions;
+use crate::client::watch::{WatchedKind, api_resource, has_status, list_and_watch};
+use crate::translate;
+use crate::translate::endpoint_slices::{self, SliceIndex};
+use crate::translate::reference_grant::GATEWAY_API;
+use crate::translate::topology::{self, ZoneCapacity};
+use controller_core::util::rate_limit::{Rate, TokenBucket};
+use controller_core::util::telemetry::error_chain;
+use controller_model::{Instance, Kind, Name, ObjectKey};
+
+const PAGE_SIZE: u32 = 500;
+/// Interval of API version discovery. CRDs can be upgraded while the controller is watching.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(30);
+/// Delay after a failed discovery.
+const DISCOVERY_RETRY: Duration = Duration::from_secs(1);
+/// Rate limit for the error logs of one kind.
+const LOG_RATE: Rate = Rate::new(1, Duration::from_secs(30));
+
+/// An event from a watch.
+#[derive(Debug)]
+pub(super) enum WatchEvent {
+    /// A complete list.
+    List(WatchedKind, Vec<ObservedItem>),
+    /// A new or changed object.
+    Upserted(ObservedItem),
+    /// An object that was deleted or has stopped being relevant to the mesh.
+    Deleted(ItemKey),
+    /// A pod's node, or `None` if the pod was deleted.
+    PodNode(Name, Option<String>),
+    /// A node's locality.
+    NodeLocality(String, String),
+    /// The capacity of each zone.
+    Zones(ZoneCapacity),
+    /// A complete list of a custom resource kind, for the `ResourceIndex`.
+    ResourceList(WatchedKind, Vec<DynamicObject>),
+    /// A new or changed custom resource.
+    ResourceUpserted(WatchedKind, Box<DynamicObject>),
+    /// A deleted custom resource.
+    ResourceDeleted(WatchedKind, Box<DynamicObject>),
+    /// A Secret or a ConfigMap changed or was deleted. Without a name, any of them may have.
+    Touched(Kind, Option<Name>),
+    /// The cluster does not serve this kind.
+    KindNotServed(WatchedKind),
+    /// The Gateway API versions that the cluster serves.
+    ServedVersions(ServedVersions),
+}
+
+/// The events of one watch, in batches.
+pub(super) type EventStream = BoxStream<'static, Vec<WatchEvent>>;
+
+/// Each node's `<region>/<zone>`, for translating pods.
+pub(super) type Localities = Arc<Mutex<BTreeMap<String, String>>>;
+
+/// Watches nodes. If pods are listed first, known ones keep their locality and new ones get it
+/// later.
+pub(super) fn nodes(client: Client, localities: Localities) -> EventStream {
+    let api = Api::<core::Node>::all(client);
+    let mut nodes = topology::NodeCapacities::default();
+    let mut listed = BTreeSet::<String>::new();
+    watch(api, Config::default(), WatchedKind::Nodes, move |event| {
+        let zones = nodes.handle_event(&event).map(WatchEvent::Zones);
+        let mut out: Vec<WatchEvent> = zones.into_iter().collect();
+        let mut by_node = localities.lock();
+        match &event {
+            Event::Init => listed.clear(),
+            Event::InitApply(node) => listed.extend([node.name_any()]),
+            // Nodes may have been deleted while no watch was running.
+            Event::InitDone => by_node.retain(|name, _| listed.contains(name)),
+            Event::Delete(node) => drop(by_node.remove(&node.name_any())),
+            Event::Apply(_) => {}
+        }
+        let (Event::Apply(node) | Event::InitApply(node)) = event else {
+            return out;
+        };
+        if let Some(name) = node.metadata.name.clone() {
+            let locality = translate::locality(&node);
+            let before = by_node.insert(name.clone(), locality.clone());
+            if before.as_ref() != Some(&locality) {
+                out.push(WatchEvent::NodeLocality(name, locality));
+            }
+        }
+        out
+    })
+}
+
+/// Watches namespaces.
+pub(super) fn namespaces(client: Client) -> EventStream {
+    let watched = WatchedKind::Namespaces;
+    let handler = translate_events(watched, |namespace: &core::Namespace| {
+        let name = namespace.metadata.name.clone()?;
+        let item = ObservedItem::Namespace(name.clone());
+        Some((ItemKey::Namespace(name), Some(item)))
+    });
+    watch(Api::all(client), Config::default(), watched, handler)
+}
+
+/// Watches Services.
+pub(super) fn services(client: Client) -> EventStream {
+    let watched = WatchedKind::Objects(Kind::Service);
+    let handler = translate_events(watched, |service: &core::Service| {
+        let name = translate::name(&service.metadata)?;
+        let dropped = translate::dropped_ports(service);
+        if dropped > 0 {
+            tracing::warn!(service = %name, left_out = dropped, "a Service has more ports than the mesh supports; traffic to its last ports is sent in plaintext. Split the Service");
+        }
+        let item = if topology::is_auto(&service.metadata) {
+            topology::variants(service).map(ObservedItem::Auto)
+        } else {
+            translate::service(service).map(ObservedItem::Object)
+        };
+        Some((ItemKey::Object(ObjectKey::new(Kind::Service, name)), item))
+    });
+    watch(Api::all(client), Config::default(), watched, handler)
+}
+
+/// Watches pods.
+pub(super) fn pods(
+    client: Client,
+    trust_domain: String,
+    linkerd_domain: Option<String>,
+    localities: Localities,
+) -> EventStream {
+    let convert = move |pod: &core::Pod| {
+        let name = translate::name(&pod.metadata)?;
+        let by_node = localities.lock();
+        let locality = translate::node(pod).and_then(|node| by_node.get(node));
+        let locality = locality.map_or("", String::as_str);
+        let mut item = translate::pod(pod, &trust_domain, locality);
+        // Only a pod with a proxy has an identity.
+        if let Some(meshed) = item.as_mut().filter(|pod| !pod.identity.is_empty()) {
+            meshed.linkerd_domain.clone_from(&linkerd_domain);
+        }
+        let item = item.map(|pod| ObservedItem::Pod(Box::new(pod)));
+        Some((ItemKey::Pod(name), item))
+    };
+    let mut handler = translate_events(WatchedKind::Pods, convert);
+    let api = Api::<core::Pod>::all(client);
+    watch(api, Config::default(), WatchedKind::Pods, move |event| {
+        let pod_node = match &event {
+            Event::Apply(pod) => {
+                let name = translate::name(&pod.metadata);
+                name.map(|name| WatchEvent::PodNode(name, translate::node(pod).map(str::to_owned)))
+            }
+            Event::Delete(pod) => {
+                translate::name(&pod.metadata).map(|name| WatchEvent::PodNode(name, None))
+            }
+            // The complete list carries this.
+            Event::Init | Event::InitApply(_) | Event::InitDone => None,
+        };
+        let mut out = handler(event);
+        out.extend(pod_node);
+        out
+    })
+}
+
+/// Watches manually managed EndpointSlices.
+pub(super) fn slices(client: Client) -> EventStream {
+    let mut index = SliceIndex::default();
+    let mut list = Vec::new();
+    let to_item = |pod: Instance| ObservedItem::Pod(Box::new(pod));
+    let api = Api::<EndpointSlice>::all(client);
+    let config = Config::default().labels(endpoint_slices::MANUAL_SLICES);
+    let watched = WatchedKind::Slices;
+    watch(api, config, watched, move |event| {
+        let deleted = |name| WatchEvent::Deleted(ItemKey::Pod(name));
+        match event {
+            Event::Init => {
+                index = SliceIndex::default();
+                list.clear();
+                Vec::new()
+            }
+            Event::InitApply(slice) => {
+                let (endpoints, _) = index.put(&slice);
+                list.extend(endpoints.into_iter().map(to_item));
+                Vec::new()
+            }
+            Event::InitDone => vec![WatchEvent::List(watched, std::mem::take(&mut list))],
+            Event::Apply(slice) => {
+                let (endpoints, removed) = index.put(&slice);
+                let endpoints = endpoints
+                    .into_iter()
+                    .map(|pod| WatchEvent::Upserted(to_item(pod)));
+                endpoints.chain(removed.into_iter().map(deleted)).collect()
+            }
+            Event::Delete(slice) => index.remove(&slice).into_iter().map(deleted).collect(),
+        }
+    })
+}
+
+/// Polls the Gateway API versions that the cluster serves.
+pub(super) fn poll_versions(client: Client) -> EventStream {
+    let mut error_log = WatchErrorLog::default();
+    let polls = stream::unfold((client, Duration::ZERO), |(client, delay)| async move {
+        tokio::time::sleep(delay).await;
+        let response = tokio::time::timeout(DISCOVERY_INTERVAL, discover_versions(&client)).await;
+        let result =
+            response.unwrap_or_else(|elapsed| Err(kube::Error::Service(Box::new(elapsed))));
+        let delay = if result.is_ok() {
+            DISCOVERY_INTERVAL
+        } else {
+            DISCOVERY_RETRY
+        };
+        Some((result, (client, delay)))
+    });
+    let out = polls.map(move |result| match result {
+        Ok(served) => {
+            error_log.on_success(GATEWAY_API);
+            vec![WatchEvent::ServedVersions(served)]
+        }
+        Err(error) => {
+            error_log.on_error(GATEWAY_API, &error);
+            Vec::new()
+        }
+    });
+    out.boxed()
+}
+
+async fn discover_versions(client: &Client) -> Result<ServedVersions, kube::Error> {
+    let groups = client.list_api_groups().await?.groups.into_iter();
+    let mut served = ServedVersions::new();
+    for group in groups.filter(|group| group.name == GATEWAY_API) {
+        for version in group.versions {
+            let kinds = client.list_api_group_resources(&version.group_version);
+            let kinds = kinds.await?.resources.into_iter().map(|kind| kind.name);
+            served.insert(version.version, kinds.collect());
+        }
+    }
+    Ok(served)
+}
+
+/// Watches a custom resource kind, whose CRD may not be installed.
+pub(super) fn custom_resources(
+    client: Client,
+    watched: WatchedKind,
+    api_version: &str,
+) -> EventStream {
+    let objects = Api::<DynamicObject>::all_with(client, &api_resource(watched, api_version));
+    let mut list = Vec::new();
+    let convert = move |event| match event {
+        Event::Init => {
+            list.clear();
+            Vec::new()
+        }
+        Event::InitApply(object) => {
+            list.push(object);
+            Vec::new()
+        }
+        Event::InitDone => vec![WatchEvent::ResourceList(watched, std::mem::take(&mut list))],
+        Event::Apply(object) => vec![WatchEvent::ResourceUpserted(watched, Box::new(object))],
+        Event::Delete(object) => vec![WatchEvent::ResourceDeleted(watched, Box::new(object))],
+    };
+    watch(objects, Config::default(), watched, convert)
+}
+
+/// Watches the objects that `config` selects and converts their events. Errors are logged and
+/// retried.
+pub(super) fn watch<K>(
+    api: Api<K>,
+    config: Config,
+    watched: WatchedKind,
+    mut convert: impl FnMut(Event<K>) -> Vec<WatchEvent> + Send + 'static,
+) -> EventStream
+where
+    K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
+{
+    let events = list_and_watch(api, config.page_size(PAGE_SIZE));
+    let mut error_log = WatchErrorLog::default();
+    let plural = watched.name();
+    let out = events.map(move |event| match event {
+        Ok(event) => {
+            error_log.on_success(plural);
+            convert(event)
+        }
+        // The CRD is not installed.
+        Err(error) if has_status(&error, StatusCode::NOT_FOUND) => {
+            error_log.on_missing(plural);
+            vec![WatchEvent::KindNotServed(watched)]
+        }
+        Err(error) => {
+            error_log.on_error(plural, &error);
+            Vec::new()
+        }
+    });
+    out.boxed()
+}
+
+/// Returns a handler that translates each object with `convert`, and collects the pages of a list
+/// until it is complete.
+pub(super) fn translate_events<K>(
+    kind: WatchedKind,
+    convert: impl Fn(&K) -> Option<(ItemKey, Option<ObservedItem>)>,
+) -> impl FnMut(Event<K>) -> Vec<WatchEvent> {
+    let mut list = Vec::new();
+    move |event| {
+        let translated = match event {
+            Event::Init => {
+                list.clear();
+                None
+            }
+            Event::InitApply(object) => {
+                list.extend(convert(&object).and_then(|(_, item)| item));
+                None
+            }
+            Event::InitDone => Some(WatchEvent::List(kind, std::mem::take(&mut list))),
+            Event::Apply(object) => convert(&object)
+                .map(|(key, item)| item.map_or(WatchEvent::Deleted(key), WatchEvent::Upserted)),
+            Event::Delete(object) => convert(&object).map(|(key, _)| WatchEvent::Deleted(key)),
+        };
+        translated.into_iter().collect()
+    }
+}
+
+/// Rate-limited logging of a watch's errors and its recovery.
+#[derive(Default)]
+struct WatchErrorLog {
+    /// `None` unless the watch is failing.
+    errors: Option<TokenBucket>,
+    is_missing: bool,
+}
+
+impl WatchErrorLog {
+    fn on_error(&mut self, plural: &str, error: &dyn std::error::Error) {
+        let errors = self.errors.get_or_insert_default();
+        if errors.try_acquire(LOG_RATE, Instant::now()).is_ok() {
+            let error = error_chain(error);
+            tracing::warn!(kind = plural, %error, "cannot watch this kind in Kubernetes; keeping the cached objects");
+        }
+    }
+
+    fn on_missing(&mut self, plural: &str) {
+        if !std::mem::replace(&mut self.is_missing, true) {
+            tracing::info!(
+                kind = plural,
+                "this kind is not installed in Kubernetes; checking again periodically"
+            );
+        }
+    }
+
+    fn on_success(&mut self, plural: &str) {
+        let was_missing = std::mem::take(&mut self.is_missing);
+        if self.errors.take().is_some() || was_missing {
+            tracing::info!(kind = plural, "watch resumed");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use serde_json::{Value, json};
+    use tokio::sync::mpsc;
+
+    use super::*;
+    use crate::stub;
+
+    /// Returns the sizes of the first two Service lists, given the response to the first watch.
+    /// Each list has one more Service.
+    async fn first_two_lists(status: StatusCode, response: Value) -> [usize; 2] {
+        let lists = AtomicU32::new(0);
+        let client = stub::stalling_client(move |path, _| match path {
+            "/api/v1/services" => {
+                let service = |number: u32| {
+                    json!({
+                        "metadata": {"namespace": "shop", "name": format!("web-{number}"), "uid": "u", "resourceVersion": "1"},
+                        "spec": {"ports": [{"port": 80}]},
+                    })
+                };
+                let numbers = 0..=lists.fetch_add(1, Ordering::Relaxed);
+                let items: Vec<Value> = numbers.map(service).collect();
+                let list = json!({
+                    "apiVersion": "v1", "kind": "ServiceList", "metadata": {"resourceVersion": "1"}, "items": items,
+                });
+                Some((StatusCode::OK, list))
+            }
+            "/api/v1/services?watch" if lists.load(Ordering::Relaxed) == 1 => {
+                Some((status, response.clone()))
+            }
+            _ => None,
+        });
+        let out = services(client).flat_map(stream::iter);
+        let counts = out.take(2).map(|event| match event {
+            WatchEvent::List(_, items) => items.len(),
+            other => panic!("{other:?}"),
+        });
+        let counts = tokio::time::timeout(Duration::from_secs(30), counts.collect::<Vec<_>>());
+        counts.await.unwrap().try_into().unwrap()
+    }
+
+    /// Returns the API server's response to a watch from an expired resource version.
+    fn expired_status() -> Value {
+        json!({
+            "apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Failure", "reason": "Expired", "code": 410,
+            "message": "too old resource version: 1 (7)",
+        })
+    }
+
+    #[tokio::test]
+    async fn expired_watch_lists_again_without_losing_objects() {
+        let expired = expired_status();
+        let event = json!({"type": "ERROR", "object": expired});
+        let (by_event, by_status) = tokio::join!(
+            first_two_lists(StatusCode::OK, event),
+            first_two_lists(StatusCode::GONE, expired)
+        );
+        assert_eq!([by_event, by_status], [[1, 2]; 2]);
+    }
+
+    #[tokio::test]
+    async fn watch_request_has_a_short_timeout() {
+        let (sender, mut requests) = mpsc::unbounded_channel();
+        let client = stub::stalling_client(move |path, sent| match path {
+            "/api/v1/services?watch" => {
+                sender.send(sent).unwrap();
+                None
+            }
+            _ => {
+                let list = json!({
+                    "apiVersion": "v1", "kind": "ServiceList", "metadata": {"resourceVersion": "1"}, "items": [],
+                });
+                Some((StatusCode::OK, list))
+            }
+        });
+        let watching = services(client).for_each(|_| std::future::ready(()));
+        let seconds = tokio::select! {
+            () = watching => panic!("the watch ended"),
+            seconds = requests.recv() => seconds.unwrap(),
+        };
+        assert_eq!(seconds, "30");
+    }
+
+    #[tokio::test]
+    async fn init_is_emitted_only_when_a_list_succeeds() {
+        let requests = AtomicU32::new(0);
+        let client = stub::stalling_client(move |path, _| match path {
+            "/api/v1/services" => Some(match requests.fetch_add(1, Ordering::Relaxed) {
+                0 => (StatusCode::NOT_FOUND, json!({})),
+                _ => {
+                    let list = json!({
+                        "apiVersion": "v1", "kind": "ServiceList", "metadata": {"resourceVersion": "1"}, "items": [],
+                    });
+                    (StatusCode::OK, list)
+                }
+            }),
+            _ => None,
+        });
+        let services = Api::<core::Service>::all(client);
+        let events = list_and_watch(services, Config::default()).take(3);
+        let events = events.map(|event| match event {
+            Ok(Event::Init) => "init",
+            Ok(Event::InitDone) => "init done",
+            Ok(other) => panic!("{other:?}"),
+            Err(_) => "error",
+        });
+        let limit = Duration::from_secs(30);
+        let events = tokio::time::timeout(limit, events.collect::<Vec<_>>());
+        let events = events.await.unwrap();
+        assert_eq!(events, ["error", "init", "init done"]);
+    }
+
+    #[tokio::test]
+    async fn node_deleted_between_watches_is_removed() {
+        let lists = AtomicU32::new(0);
+        let client = stub::stalling_client(move |path, _| match path {
+            "/api/v1/nodes" => {
+                let name = format!("node-{}", lists.fetch_add(1, Ordering::Relaxed));
+                let list = json!({
+                    "apiVersion": "v1", "kind": "NodeList", "metadata": {"resourceVersion": "1"}, "items": [{"metadata": {"name": name}}],
+                });
+                Some((StatusCode::OK, list))
+            }
+            "/api/v1/nodes?watch" if lists.load(Ordering::Relaxed) == 1 => {
+                Some((StatusCode::GONE, expired_status()))
+            }
+            _ => None,
+        });
+        let localities = Localities::default();
+        let mut out = nodes(client, localities.clone());
+        let only_the_new_one = async {
+            while !localities.lock().keys().eq(["node-1"]) {
+                out.next().await;
+            }
+        };
+        let limit = Duration::from_secs(30);
+        let item = tokio::time::timeout(limit, only_the_new_one).await;
+        item.unwrap();
+    }
+}

@@ -1,0 +1,376 @@
+//! Admission validation of custom resources.
+//!
+//! Maille's own kinds are rejected if they are invalid. A route may also belong to other
+//! controllers, and Gateway API expects unsupported features to be reported in `status`. So a route
+//! is rejected only if all its parents are Services and it is unusable as a whole; otherwise it
+//! gets warnings.
+
+use kube::api::DynamicObject;
+use serde::Deserialize;
+use serde_json::Value;
+use xds_api::node::PROTECTION_LEVEL;
+use xds_api::other_meshes::ignored_settings_of_kind;
+
+use crate::client::versions;
+use crate::status::writer::AckSource;
+use crate::sync::resource_index::{self, messages};
+use crate::translate::reference_grant::ReferenceGrants;
+use crate::translate::routes::{self, RouteOptions, RouteOutcome};
+use controller_capabilities::{self as capabilities, LimitedProxies};
+use controller_model::kinds::fields::metadata::Metadata;
+use controller_model::limits::MAX_OBJECT_BYTES;
+use controller_model::manifest::value;
+use controller_model::upgrade::FINALIZATION_WARNING;
+use controller_model::{AnyObject, Kind, ManagedBy, State};
+
+/// The errors and warnings for an object. Each message starts with the field path.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ValidationResult {
+    /// Any error rejects the object.
+    pub errors: Vec<String>,
+    /// Warnings shown to the user.
+    pub warnings: Vec<String>,
+    /// The accepted object, if some proxies may be unable to enforce it.
+    pub to_enforce: Option<AnyObject>,
+}
+
+/// Validates the object of an `AdmissionReview`. Kinds that do not belong to the mesh always pass.
+pub fn validate(object: &Value, state: &State) -> ValidationResult {
+    let mut result = validate_resource(object, state);
+    let spec = &object["spec"];
+    if spec["parentRefs"].is_null() || routes::service_parents(spec).next().is_some() {
+        let kind = object["kind"].as_str().unwrap_or_default();
+        let ignored = ignored_settings_of_kind(kind, &object["metadata"]).into_iter();
+        result.warnings.extend(ignored.map(|it| it.warning));
+    }
+    result
+}
+
+fn validate_resource(object: &Value, state: &State) -> ValidationResult {
+    let version = object["apiVersion"].as_str().unwrap_or_default();
+    let kind = Kind::ALL
+        .into_iter()
+        .find(|kind| object["kind"] == kind.name() && versions::is_supported(*kind, version));
+    // The core kinds are Kubernetes' own.
+    let Some(kind) = kind.filter(|kind| kind.api_version() != "v1") else {
+        return ValidationResult::default();
+    };
+    let Ok(object) = DynamicObject::deserialize(object) else {
+        return ValidationResult::default();
+    };
+    let key = resource_index::object_key(kind, &object.metadata);
+    let metadata = resource_index::mesh_metadata(&key, &object.metadata);
+    let spec = &object.data["spec"];
+    let is_for_mesh = !kind.is_route() || routes::service_parents(spec).next().is_some();
+    let size = spec.to_string().len();
+    let mut result = ValidationResult::default();
+    if is_for_mesh && size > MAX_OBJECT_BYTES {
+        result.warnings = vec![format!("spec: {}", resource_index::too_large(size))];
+        return result;
+    }
+    if kind.is_route() {
+        let parse = |has_gateways: bool| {
+            let options = RouteOptions {
+                has_gateways,
+                is_protected: state.mesh().level() >= PROTECTION_LEVEL,
+            };
+            routes::parse(kind, &metadata, spec, &ReferenceGrants::default(), options)
+        };
+        let bypasses = match parse(true) {
+            RouteOutcome::Accepted(route) => capabilities::bypass_warnings(state.mesh(), &route),
+            _ => Vec::new(),
+        };
+        // Whether a Gateway accepts the route is reported only in its status.
+        match parse(false) {
+            RouteOutcome::Foreign => {
+                result.add_warnings(bypasses);
+                return result;
+            }
+            RouteOutcome::AwaitingGrants => {}
+            RouteOutcome::Accepted(object) => {
+                result.warnings = routes::rejections(&object);
+                result.add_warnings(rules_without_backends(spec));
+                result.add_support_warnings(state, &object);
+            }
+            RouteOutcome::Rejected(problems) if has_only_service_parents(spec) => {
+                result.errors = messages(&problems);
+            }
+            RouteOutcome::Rejected(problems) => result.warnings = messages(&problems),
+        }
+        result.add_warnings(bypasses);
+    } else {
+        let parsed = value::read(kind, &metadata, spec);
+        result.errors = messages(&parsed.problems);
+        result.warnings = messages(&parsed.warnings);
+        for item in &parsed.objects {
+            result.add_support_warnings(state, &item.object);
+        }
+    }
+    let metadata = Metadata {
+        annotations: object.metadata.annotations.unwrap_or_default(),
+        ..metadata
+    };
+    result.add_warnings(state.hold_warnings(kind, &metadata));
+    if state.manager_of(&key) == Some(ManagedBy::Cli) {
+        result
+            .warnings
+            .push(resource_index::managed_elsewhere(kind));
+    }
+    result
+}
+
+impl ValidationResult {
+    /// Adds warnings for features that some clients do not support or that need a higher feature
+    /// level.
+    fn add_support_warnings(&mut self, state: &State, object: &AnyObject) {
+        let (kind, json) = (object.kind(), object.to_json());
+        let mut found = capabilities::warnings(state.mesh(), object);
+        found.extend(capabilities::weakened_settings(state.mesh(), object));
+        found.extend(capabilities::new_exports(state.mesh(), object));
+        if !kind.is_route() {
+            found.extend(capabilities::bypass_warnings(state.mesh(), object));
+        }
+        let finalized = state
+            .is_finalized_by_object(kind, &json)
+            .then(|| state.finalized());
+        let mesh = finalized.as_ref().unwrap_or(state).mesh();
+        found.extend(capabilities::displacement_warnings(mesh, object));
+        if !kind.is_gateway_kind() && state.is_finalized_by_object(kind, &json) {
+            found.push(("spec".to_owned(), FINALIZATION_WARNING.to_owned()));
+        } else {
+            found.extend(state.too_new(kind, &json));
+        }
+        self.add_warnings(found);
+        self.to_enforce = capabilities::can_have_gaps(object).then(|| object.clone());
+    }
+
+    /// Adds a warning for each kind of connected proxy that cannot enforce the object.
+    pub async fn add_enforcement_warnings(&mut self, state: &State, source: &dyn AckSource) {
+        let Some(object) = self.to_enforce.take() else {
+            return;
+        };
+        let proxies = LimitedProxies::new(&source.limited_proxies().await);
+        let is_finalizing = state.is_finalized_by_object(object.kind(), &object.to_json());
+        let finalized = is_finalizing.then(|| state.finalized());
+        let mesh = finalized.as_ref().unwrap_or(state).mesh();
+        self.add_warnings(proxies.warnings(&mesh.with_object(object.clone()), &object));
+    }
+
+    fn add_warnings(&mut self, found: Vec<(String, String)>) {
+        let texts = found.iter().map(|(path, text)| format!("{path}: {text}"));
+        self.warnings.extend(texts);
+    }
+}
+
+/// Finds the rules that have nowhere to send traffic. Linkerd sends it to the route's parent.
+fn rules_without_backends(spec: &Value) -> Vec<(String, String)> {
+    let responds = |it: &Value| it["type"] == "RequestRedirect" || it["type"] == "ExtensionRef";
+    let rules = spec["rules"].as_array().into_iter().flatten().enumerate();
+    let lacking = rules.filter(|(_, rule)| {
+        let mut filters = rule["filters"].as_array().into_iter().flatten();
+        rule["backendRefs"][0].is_null() && !filters.any(responds)
+    });
+    let text = "this rule has no backend, so its traffic fails; list the Service in `backendRefs`";
+    let warnings = lacking.map(|(index, _)| (format!("spec.rules[{index}]"), text.to_owned()));
+    warnings.collect()
+}
+
+fn has_only_service_parents(spec: &Value) -> bool {
+    let parents = spec["parentRefs"].as_array();
+    parents.is_some_and(|parents| parents.len() == routes::service_parents(spec).count())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use serde_json::json;
+
+    use super::*;
+    use controller_model::testing::{TestLog, instance, service};
+    use controller_model::{Command, Instance, MeshMode, Observe};
+
+    /// Returns a log with one Kubernetes namespace.
+    fn log_with_namespace() -> TestLog {
+        let mut log = TestLog::new();
+        let observe = Observe {
+            namespaces: vec!["shop".to_owned()],
+            ..Default::default()
+        };
+        log.run(Command::Observe(observe));
+        log
+    }
+
+    fn check(kind: Kind, spec: Value, errors: &[&str], warnings: &[&str]) {
+        let object = json!({
+            "apiVersion": kind.api_version(),
+            "kind": kind.name(),
+            "metadata": {"name": "one.of-them", "namespace": "shop", "managedFields": [{"manager": "kubectl"}]},
+            "spec": spec,
+        });
+        let log = log_with_namespace();
+        let result = validate(&object, &log.state);
+        let all_start_with = |texts: &[String], prefixes: &[&str]| {
+            let pairs = texts.iter().zip(prefixes);
+            texts.len() == prefixes.len()
+                && pairs
+                    .into_iter()
+                    .all(|(text, start)| text.starts_with(start))
+        };
+        assert!(
+            all_start_with(&result.errors, errors) && all_start_with(&result.warnings, warnings),
+            "{result:?}"
+        );
+    }
+
+    #[test]
+    fn a_route_that_leads_past_a_policy_causes_a_warning() {
+        let mut log = TestLog::new();
+        log.set_level(xds_api::node::LEVEL);
+        let policy = "{apiVersion: maille.dev/v1alpha1, kind: RateLimitPolicy, metadata: {name: p}, spec: {targetRef: {name: web}, total: {requests: 1}}}";
+        let objects = [&*service("web"), &service("next"), policy].concat();
+        log.put(&objects).into_result().unwrap();
+        let backends = json!([{"name": "web", "port": 80}, {"name": "next", "port": 80}]);
+        for parent in [
+            json!({"group": "", "kind": "Service", "name": "web"}),
+            json!({"name": "edge"}),
+        ] {
+            let route = json!({
+                "apiVersion": Kind::HttpRoute.api_version(), "kind": "HTTPRoute",
+                "metadata": {"name": "canary", "namespace": "default"},
+                "spec": {"parentRefs": [parent], "rules": [{"backendRefs": backends}]},
+            });
+            let warnings = validate(&route, &log.state).warnings;
+            let expected = "RateLimitPolicy default/p protects to port 80 of Service default/next";
+            assert!(
+                warnings.iter().any(|it| it.contains(expected)),
+                "{warnings:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn invalid_maille_kinds_are_rejected_with_field_paths() {
+        let (kind, target) = (Kind::TrafficPolicy, json!({"name": "web"}));
+        check(
+            kind,
+            json!({"targetRef": target, "timeout": "3s"}),
+            &[],
+            &[],
+        );
+        let invalid = json!({"targetRef": target, "retries": {"attempts": 99}, "timeout": "soon"});
+        check(
+            kind,
+            invalid,
+            &["spec.retries.attempts: ", "spec.timeout: "],
+            &[],
+        );
+        check(
+            Kind::AuthorizationPolicy,
+            json!({}),
+            &[],
+            &["spec: an Allow policy without rules"],
+        );
+    }
+
+    #[test]
+    fn linkerd_settings_on_services_and_routes_cause_warnings() {
+        let log = log_with_namespace();
+        let check = |kind: Kind, spec: Value, expected: &[&str]| {
+            let annotations = json!({"retry.linkerd.io/http": "5xx"});
+            let metadata = json!({"name": "web", "namespace": "shop", "annotations": annotations});
+            let object = json!({
+                "apiVersion": kind.api_version(), "kind": kind.name(), "metadata": metadata, "spec": spec,
+            });
+            let result = validate(&object, &log.state);
+            let subjects = result.warnings.iter().filter_map(|it| it.split(' ').next());
+            assert_eq!(subjects.collect::<Vec<_>>(), expected);
+            assert!(result.errors.is_empty(), "{result:?}");
+        };
+        let route = |parent: Value| json!({"parentRefs": [parent], "rules": [{}]});
+        let web = json!({"group": "", "kind": "Service", "name": "web"});
+        let retries = "retry.linkerd.io/http";
+        check(Kind::Service, json!({}), &[retries]);
+        check(Kind::HttpRoute, route(web), &["spec.rules[0]:", retries]);
+        check(Kind::HttpRoute, route(json!({"name": "front"})), &[]);
+    }
+
+    #[test]
+    fn oversized_object_is_not_parsed() {
+        let expression = json!({"type": "RegularExpression", "name": "a", "value": "("});
+        let headers = vec![expression; MAX_OBJECT_BYTES / 50];
+        let rule = json!({"matches": [{"headers": headers}]});
+        let web = json!({"group": "", "kind": "Service", "name": "web"});
+        let spec = json!({"parentRefs": [web], "rules": [rule]});
+        check(Kind::HttpRoute, spec, &[], &["spec: the object has"]);
+    }
+
+    #[test]
+    fn client_differences_cause_warnings() {
+        let mut log = log_with_namespace();
+        let spec = json!({"targetRef": {"name": "web"}, "connectTimeout": "2s"});
+        let object = json!({
+            "apiVersion": Kind::TrafficPolicy.api_version(), "kind": "TrafficPolicy",
+            "metadata": {"name": "web", "namespace": "shop"}, "spec": spec,
+        });
+        assert_eq!(validate(&object, &log.state), ValidationResult::default());
+        let grpc_app = Instance {
+            mesh: MeshMode::Grpc as i32,
+            ..instance("web-1", 1)
+        };
+        log.run(Command::Register(grpc_app)).into_result().unwrap();
+        let result = validate(&object, &log.state).warnings;
+        assert!(result[0].starts_with("spec.connectTimeout: "), "{result:?}");
+    }
+
+    #[test]
+    fn older_route_versions_are_validated() {
+        let web = json!({"group": "", "kind": "Service", "name": "web"});
+        let rules = json!([{"backendRefs": [{"name": "web", "port": 80}]}]);
+        let log = log_with_namespace();
+        for (version, errors) in [("v1", 1), ("v1alpha2", 1), ("v9", 0)] {
+            let object = json!({
+                "apiVersion": format!("gateway.networking.k8s.io/{version}"), "kind": "TLSRoute",
+                "metadata": {"name": "web", "namespace": "shop"},
+                // v1 requires hostnames.
+                "spec": {"parentRefs": [web], "rules": rules},
+            });
+            let result = validate(&object, &log.state);
+            assert_eq!(result.errors.len(), errors, "{version}: {result:?}");
+        }
+    }
+
+    #[test]
+    fn route_is_rejected_only_if_all_parents_are_services() {
+        let web = json!({"group": "", "kind": "Service", "name": "web"});
+        let gateway = json!({"name": "front"});
+        let other = json!({"filters": [{"type": "ExtensionRef", "extensionRef": {"group": "example.com", "kind": "Filter", "name": "one"}}]});
+        let broken = json!({"matches": [{"path": {"type": "RegularExpression", "value": "("}}]});
+        let kind = Kind::HttpRoute;
+        check(
+            kind,
+            json!({"parentRefs": [gateway], "rules": [broken]}),
+            &[],
+            &[],
+        );
+        check(
+            kind,
+            json!({"parentRefs": [web], "rules": [other]}),
+            &[],
+            &["spec.rules[0].filters[0]"],
+        );
+        let path = "spec.rules[0].matches[0].path.value: ";
+        check(
+            kind,
+            json!({"parentRefs": [web], "rules": [broken]}),
+            &[path],
+            &[],
+        );
+        check(
+            kind,
+            json!({"parentRefs": [web, gateway], "rules": [broken]}),
+            &[],
+            &[path],
+        );
+    }
+}

@@ -1,0 +1,222 @@
+//! Applies proposals: the only place where the state changes. Pure; every branch depends only on
+//! the log.
+
+mod acme;
+mod cluster;
+mod instances;
+mod issuance;
+mod key_sets;
+mod level;
+mod objects;
+mod observe;
+mod peering;
+mod revocation;
+mod rollout;
+mod tokens;
+
+use std::sync::Arc;
+
+use super::{
+    ApplyResult, Command, ObjectOutcome, Proposal, Rejection, RejectionCode, State, WriteOutcome,
+    limits::{MAX_CACHED_RESPONSES, MAX_EXPIRIES_PER_ENTRY, RESPONSE_TTL_ENTRIES},
+    state::ClientSession,
+};
+
+impl State {
+    /// Applies one proposal of the log entry `log_index`, which may hold several.
+    ///
+    /// A rejected proposal changes only the clock and the response cache.
+    pub fn apply(&mut self, log_index: u64, proposal: &Proposal) -> ApplyResult {
+        let before = self.mesh.clone();
+        let result = self.advance(log_index, proposal);
+        if self.mesh.index == log_index {
+            self.changes
+                .record([&before, &self.mesh], proposal, self.time_millis);
+        }
+        result
+    }
+
+    fn advance(&mut self, log_index: u64, proposal: &Proposal) -> ApplyResult {
+        self.log_index = log_index;
+        self.time_millis = self.time_millis.max(proposal.time_millis);
+        self.expire();
+        if let Some(result) = self.cached_response(proposal) {
+            // Something may still have expired.
+            self.update_derived();
+            return result;
+        }
+        let result = self
+            .execute(proposal)
+            .unwrap_or_else(|rejection| ApplyResult::rejected(0, rejection));
+        self.update_derived();
+        let applied = ApplyResult {
+            index: self.mesh.index,
+            ..result
+        };
+        self.cache_response(proposal, &applied);
+        applied
+    }
+
+    /// Returns the state and the result that a command would produce, without proposing it. That
+    /// includes the finalization of an upgrade, if the command needs it.
+    pub fn dry_run(&self, author: &str, command: Command) -> (Self, ApplyResult) {
+        let proposal = Proposal {
+            author: author.to_owned(),
+            client: String::new(),
+            sequence: 0,
+            time_millis: self.time_millis,
+            command,
+        };
+        let mut next = if self.is_finalized_by(&proposal.command) {
+            self.finalized()
+        } else {
+            self.clone()
+        };
+        let applied = next.apply(next.log_index + 1, &proposal);
+        (next, applied)
+    }
+
+    /// Moves past a log entry that holds no proposal.
+    pub const fn skip(&mut self, log_index: u64) {
+        self.log_index = log_index;
+    }
+
+    fn execute(&mut self, proposal: &Proposal) -> Result<ApplyResult, Rejection> {
+        self.check_level(&proposal.command)?;
+        let author: Arc<str> = proposal.author.as_str().into();
+        match &proposal.command {
+            Command::Initialize(command) => self.initialize(command),
+            Command::WriteObjects(command) => self.write_objects(command, &author),
+            Command::Register(instance) => self.register(instance),
+            Command::ReportHealth(command) => Ok(self.report_health(command)),
+            Command::RemoveInstances(command) => Ok(self.remove_instances(command)),
+            Command::CreateToken(token) => self.create_token(token, &author),
+            Command::UseToken(command) => self.use_token_once(command),
+            Command::RevokeToken(command) => self.revoke_token(command),
+            Command::Issue(command) => self.issue(command),
+            Command::SetTrust(command) => self.set_trust(command),
+            Command::PutIssuer(issuer) => self.put_issuer(issuer),
+            Command::PutMember(member) => self.put_member(member),
+            Command::RemoveMember(command) => self.remove_member(command),
+            Command::SetLevel(command) => self.set_level(command),
+            Command::StageObjects(command) => self.stage(command, &author),
+            Command::MoveRollout(command) => self.move_rollout(command),
+            Command::Observe(command) => self.observe(command, &author),
+            Command::Revoke(revocation) => self.revoke(revocation, &author),
+            Command::Unrevoke(command) => self.unrevoke(command),
+            Command::UpdateKeySet(command) => Ok(self.update_key_set(command)),
+            Command::UpdateAcme(command) => Ok(self.update_acme(command)),
+            Command::UpdateLink(command) => self.update_link(command),
+            Command::RedeemInvitation(command) => self.redeem_invitation(command, &author),
+            Command::SetTrustDomain(command) => self.set_trust_domain(command),
+            Command::SetRootRequest(command) => self.set_root_request(command),
+            Command::UpdateHandover(handover) => {
+                if self.mesh.update_handover(handover.clone()) {
+                    self.touch_mesh();
+                }
+                Ok(ApplyResult::default())
+            }
+            Command::Tick => Ok(ApplyResult::default()),
+        }
+    }
+
+    /// Updates the parts of the mesh that are derived from its objects and from the time.
+    fn update_derived(&mut self) {
+        // Staged fault policies expire too, so the rollout must be current first.
+        self.rebase_rollout();
+        let now = self.time_seconds();
+        if self.mesh.expire_faults(now) {
+            self.touch_mesh();
+            self.rebase_rollout();
+        }
+    }
+
+    /// Advances the mesh index, because this entry changed the configuration.
+    const fn touch_mesh(&mut self) {
+        self.mesh.index = self.log_index;
+    }
+
+    fn cached_response(&self, proposal: &Proposal) -> Option<ApplyResult> {
+        let client = self.clients.get(&proposal.client)?;
+        if proposal.sequence > client.sequence {
+            return None;
+        }
+        if proposal.sequence == client.sequence {
+            return Some(client.applied.clone());
+        }
+        let message = format!(
+            "write {} from this client was already applied, and its result is no longer available because write {} followed it",
+            proposal.sequence, client.sequence
+        );
+        Some(ApplyResult::rejected(
+            self.mesh.index,
+            Rejection::new(RejectionCode::OutOfSequence, message),
+        ))
+    }
+
+    fn cache_response(&mut self, proposal: &Proposal, applied: &ApplyResult) {
+        if proposal.client.is_empty() {
+            return;
+        }
+        // Omit unchanged objects. Reapplying a whole mesh would otherwise cache ten thousand of
+        // them.
+        let mut applied = applied.clone();
+        let unchanged = |object: &ObjectOutcome| object.outcome() == WriteOutcome::Unchanged;
+        applied.objects.retain(|object| !unchanged(object));
+        let client = ClientSession {
+            sequence: proposal.sequence,
+            log_index: self.log_index,
+            applied,
+        };
+        if let Some(previous) = self
+            .clients
+            .insert(proposal.client.clone(), Arc::new(client))
+        {
+            self.clients_by_index
+                .remove(&(previous.log_index, proposal.client.clone()));
+        }
+        self.clients_by_index
+            .insert((self.log_index, proposal.client.clone()));
+        if self.clients.len() > MAX_CACHED_RESPONSES {
+            self.evict_oldest_client();
+        }
+    }
+
+    fn evict_oldest_client(&mut self) {
+        if let Some((_, client)) = self.clients_by_index.remove_min() {
+            self.clients.remove(&client);
+        }
+    }
+
+    /// Assigns virtual IPs whose quarantine has ended to Services that have none.
+    fn expire_addresses(&mut self) {
+        let unaddressed = self.mesh.unaddressed_count();
+        if !self.vip_pool.expire(self.log_index) || unaddressed == 0 {
+            return;
+        }
+        self.vip_pool
+            .reconcile(&mut self.mesh, &[], true, self.log_index)
+            .ok();
+        if self.mesh.unaddressed_count() < unaddressed {
+            self.touch_mesh();
+        }
+    }
+
+    /// Removes items that have expired by time or by log index, a bounded number of each kind.
+    fn expire(&mut self) {
+        let now = self.time_seconds();
+        self.expire_addresses();
+        self.issuance.expire(now, MAX_EXPIRIES_PER_ENTRY);
+        self.expire_tokens(now);
+        self.expire_issuers(now);
+        self.expire_revocations(now);
+        for _ in 0..MAX_EXPIRIES_PER_ENTRY {
+            match self.clients_by_index.get_min() {
+                Some((log_index, _)) if log_index + RESPONSE_TTL_ENTRIES <= self.log_index => {
+                    self.evict_oldest_client()
+                }
+                _ => break,
+            }
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! The indexes from Gateways to their ListenerSets and routes. Derived, never stored.
+
+use std::collections::BTreeSet;
+
+use xds_api::gateway::{ANY_HOST, shard_of};
+
+use crate::{
+    Kind, Mesh, Name, ObjectKey,
+    multimap::{self, MultiMap},
+};
+
+/// A parent is a Gateway or a ListenerSet. It need not exist, nor accept the route.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct GatewayIndex {
+    /// The routes of all kinds, by parent.
+    routes: MultiMap<ObjectKey, ObjectKey>,
+    /// The HTTP and gRPC routes, by parent and the shard of each hostname.
+    shards: MultiMap<(ObjectKey, u8), ObjectKey>,
+    /// The TLS and TCP routes, by parent.
+    connections: MultiMap<ObjectKey, ObjectKey>,
+    /// The routes that have a parent, by backend.
+    backends: MultiMap<Name, ObjectKey>,
+    /// The ListenerSets, by Gateway.
+    listener_sets: MultiMap<Name, Name>,
+}
+
+/// The keys under which one object is indexed.
+#[derive(Default)]
+struct IndexKeys {
+    routes: Vec<ObjectKey>,
+    shards: Vec<(ObjectKey, u8)>,
+    connections: Vec<ObjectKey>,
+    backends: Vec<Name>,
+    listener_sets: Option<Name>,
+}
+
+impl Mesh {
+    /// Returns the ListenerSets that name a Gateway as their parent.
+    pub fn listener_sets_of<'a>(
+        &'a self,
+        gateway: &Name,
+    ) -> impl Iterator<Item = &'a Name> + use<'a> {
+        let found = self.gateway_index.listener_sets.get(gateway);
+        found.into_iter().flatten()
+    }
+
+    /// Returns the HTTP and gRPC routes that name a parent, and have a hostname in a shard.
+    pub(crate) fn routes_in_shard<'a>(
+        &'a self,
+        parent: &ObjectKey,
+        shard: u8,
+    ) -> impl Iterator<Item = &'a ObjectKey> + use<'a> {
+        let found = self.gateway_index.shards.get(&(parent.clone(), shard));
+        found.into_iter().flatten()
+    }
+
+    /// Returns the TLS and TCP routes that name a parent.
+    pub(crate) fn connection_routes_of<'a>(
+        &'a self,
+        parent: &ObjectKey,
+    ) -> impl Iterator<Item = &'a ObjectKey> + use<'a> {
+        let found = self.gateway_index.connections.get(parent);
+        found.into_iter().flatten()
+    }
+
+    /// Returns all routes that name a Gateway or a ListenerSet.
+    pub fn routes_of_parent(&self, parent: &ObjectKey) -> BTreeSet<&ObjectKey> {
+        let found = self.gateway_index.routes.get(parent);
+        found.into_iter().flatten().collect()
+    }
+
+    /// Returns the routes of Gateways and ListenerSets that have a Service as a backend or mirror.
+    pub fn gateway_routes_to<'a>(
+        &'a self,
+        service: &Name,
+    ) -> impl Iterator<Item = &'a ObjectKey> + use<'a> {
+        let found = self.gateway_index.backends.get(service);
+        found.into_iter().flatten()
+    }
+
+    /// Returns the shards of an HTTP or gRPC route's hostnames.
+    pub fn shards_of(&self, route: &ObjectKey) -> BTreeSet<u8> {
+        if route.kind().routes_connections() || self.parents_of(route).is_empty() {
+            return BTreeSet::new();
+        }
+        match self.hostnames_of(route) {
+            [] => BTreeSet::from([shard_of(ANY_HOST)]),
+            hostnames => hostnames.iter().map(|name| shard_of(name)).collect(),
+        }
+    }
+
+    /// Returns the Gateways that a route names, directly or through ListenerSets.
+    pub fn gateways_of(&self, route: &ObjectKey) -> BTreeSet<Name> {
+        let parents = self.parents_of(route).iter();
+        parents
+            .filter_map(|parent| self.gateway_of(&parent.gateway(&route.name)?))
+            .collect()
+    }
+
+    /// Returns the name of a Gateway, or that of a stored ListenerSet's Gateway.
+    pub fn gateway_of(&self, parent: &ObjectKey) -> Option<Name> {
+        match parent.kind() {
+            Kind::Gateway => Some(parent.name.clone()),
+            Kind::ListenerSet => {
+                let spec = &self.listener_sets().get(&parent.name)?.object.spec;
+                let is_gateway = spec.parent_ref.is_gateway();
+                is_gateway.then(|| spec.gateway(&parent.name))
+            }
+            _ => None,
+        }
+    }
+
+    pub(crate) fn index_for_gateways(&mut self, key: &ObjectKey) {
+        let keys = self.gateway_index_keys(key);
+        let index = &mut self.gateway_index;
+        multimap::insert(&mut index.routes, keys.routes, key);
+        multimap::insert(&mut index.shards, keys.shards, key);
+        multimap::insert(&mut index.connections, keys.connections, key);
+        multimap::insert(&mut index.backends, keys.backends, key);
+        multimap::insert(&mut index.listener_sets, keys.listener_sets, &key.name);
+    }
+
+    pub(crate) fn unindex_for_gateways(&mut self, key: &ObjectKey) {
+        let keys = self.gateway_index_keys(key);
+        let index = &mut self.gateway_index;
+        multimap::remove(&mut index.routes, keys.routes, key);
+        multimap::remove(&mut index.shards, keys.shards, key);
+        multimap::remove(&mut index.connections, keys.connections, key);
+        multimap::remove(&mut index.backends, keys.backends, key);
+        multimap::remove(&mut index.listener_sets, keys.listener_sets, &key.name);
+    }
+
+    fn gateway_index_keys(&self, key: &ObjectKey) -> IndexKeys {
+        let mut keys = IndexKeys::default();
+        if key.kind() == Kind::ListenerSet {
+            keys.listener_sets = self.gateway_of(key);
+        }
+        let parents = self.parents_of(key).iter();
+        let parents = parents.filter_map(|parent| parent.gateway(&key.name));
+        keys.routes.extend(parents);
+        if keys.routes.is_empty() {
+            return keys;
+        }
+        if key.kind().routes_connections() {
+            keys.connections.clone_from(&keys.routes);
+        }
+        for shard in self.shards_of(key) {
+            let parents = keys.routes.iter().cloned();
+            keys.shards.extend(parents.map(|parent| (parent, shard)));
+        }
+        for (_, _, backend) in self.backends_of(key) {
+            keys.backends.push(backend.service(&key.name));
+        }
+        keys
+    }
+}

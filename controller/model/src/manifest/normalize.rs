@@ -1,0 +1,90 @@
+//! Manifest normalization: rewrites what `kubectl` accepts into the form that the schemas describe.
+//!
+//! The result is the object that the mesh would observe if Kubernetes had stored the manifest.
+//! Unknown fields are left in place, so that validation reports them.
+
+mod body;
+mod metadata;
+mod route;
+mod service;
+mod values;
+
+pub(super) use body::take_body;
+pub(super) use values::scalars;
+
+use super::{
+    node::{Node, NodeExt},
+    problem::Findings,
+    schema::{self, join},
+};
+use crate::Kind;
+
+/// The reason why a valid object does not concern the mesh.
+pub(super) struct Skip(pub(super) &'static str);
+
+/// Normalizes an object in place, with a warning for each field that has no effect.
+pub(super) fn object(node: &mut Node, kind: Kind, findings: &mut Findings) -> Result<(), Skip> {
+    node.remove("status");
+    if let Some(metadata) = node.get_mut("metadata") {
+        metadata::normalize(metadata, kind, findings);
+    }
+    if kind == Kind::ServiceExport {
+        service_export(node, findings);
+    }
+    let Some(spec) = node.get_mut("spec").filter(|_| !kind.is_general_purpose()) else {
+        return Ok(());
+    };
+    let shape = schema::spec(kind);
+    scalars(spec, shape);
+    values::drop_nulls(spec, shape, "spec", &mut |position, path| {
+        // An absent `selector`, `from`, `to` or `headers` matches everything.
+        if matches!(
+            kind,
+            Kind::AuthorizationPolicy
+                | Kind::FaultPolicy
+                | Kind::JwtPolicy
+                | Kind::ExternalAuthPolicy
+                | Kind::BasicAuthPolicy
+        ) {
+            let message = "the value is empty, so it counts as unset; set it, or remove the field";
+            findings.warning(position, path, message);
+        }
+    });
+    let result = match kind {
+        Kind::Service => service::normalize(spec, findings),
+        kind if kind.is_route() => route::normalize(spec, kind, findings),
+        _ => Ok(()),
+    };
+    // A misspelled `ports` or `parentRefs` must be reported, not skipped.
+    let is_known = |name: &str| shape.field(name).is_some();
+    let mut names = spec.entries().iter().map(|(key, _)| key.name.as_str());
+    if names.all(is_known) { result } else { Ok(()) }
+}
+
+/// Gives a ServiceExport the `spec` that its manifest may lack.
+pub(super) fn service_export(node: &mut Node, findings: &mut Findings) {
+    if let Some(spec) = node.get_mut("spec") {
+        for name in ["exportedLabels", "exportedAnnotations"] {
+            ignore(spec, "spec", name, "imports have no metadata", findings);
+        }
+    }
+    if node.get("spec").is_none_or(values::is_empty) {
+        node.remove("spec");
+        if let xds_api::yaml::Value::Map(entries) = &mut node.value {
+            entries.push(super::node::entry("spec", &serde_json::json!({})));
+        }
+    }
+}
+
+/// Removes a field, with a warning if it has a value.
+fn ignore(node: &mut Node, path: &str, name: &str, reason: &str, findings: &mut Findings) {
+    if let Some((key, value)) = node.remove(name)
+        && !values::is_empty(&value)
+    {
+        findings.warning(
+            key.position,
+            join(path, name),
+            format!("has no effect: {reason}"),
+        );
+    }
+}

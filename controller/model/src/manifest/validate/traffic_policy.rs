@@ -1,0 +1,108 @@
+//! Cross-field validation of `TrafficPolicy`, and of the same fields in `MeshSettings.defaults`.
+
+use super::{ObjectValidator, items};
+use crate::kinds::Failover;
+use crate::kinds::{
+    Duration, TrafficPolicySpec,
+    mesh_settings::Defaults,
+    traffic_policy::{Ejection, Retries},
+};
+
+pub(super) fn check(spec: &TrafficPolicySpec, validator: &mut ObjectValidator<'_>) {
+    let settings = Defaults {
+        timeout: spec.timeout,
+        connect_timeout: spec.connect_timeout,
+        balancer: spec.balancer.clone(),
+        retries: spec.retries.clone(),
+        ejection: spec.ejection,
+        limits: spec.limits,
+    };
+    check_settings(&settings, "spec", validator);
+    if settings == Defaults::default() && spec.failover == Failover::None {
+        validator.warning("spec", "this policy sets nothing");
+    }
+}
+
+pub(super) fn check_settings(settings: &Defaults, at: &str, validator: &mut ObjectValidator<'_>) {
+    if let Some(balancer) = &settings.balancer
+        && balancer.hash_header.is_some()
+        && !balancer.algorithm.uses_hash()
+    {
+        let message =
+            "`hashHeader` requires ringHash or maglev; change `type`, or remove `hashHeader`";
+        validator.error(format!("{at}.balancer.hashHeader"), message);
+    }
+    if let Some(retries) = &settings.retries {
+        check_retries(retries, settings.timeout, at, validator);
+    }
+    if let Some(ejection) = &settings.ejection {
+        check_ejection(ejection, at, validator);
+    }
+    if settings.connect_timeout.is_some_and(Duration::is_zero) {
+        let message = "the timeout must be greater than 0s; remove the field to use the default";
+        validator.error(format!("{at}.connectTimeout"), message);
+    }
+}
+
+fn check_retries(
+    retries: &Retries,
+    timeout: Option<Duration>,
+    at: &str,
+    validator: &mut ObjectValidator<'_>,
+) {
+    let conditions = items(at, "retries.on", &retries.on).map(|(at, on)| (at, format!("{on:?}")));
+    validator.reject_duplicates(conditions, "condition");
+    if retries.per_try_timeout.is_some_and(Duration::is_zero) {
+        let message = "the timeout must be greater than 0s; remove `perTryTimeout` to disable it";
+        validator.error(format!("{at}.retries.perTryTimeout"), message);
+    }
+    if let (Some(attempt), Some(total)) = (retries.per_try_timeout, timeout)
+        && !total.is_zero()
+        && attempt > total
+    {
+        let message = format!(
+            "the per-attempt timeout {attempt} exceeds the request timeout {total}; shorten it"
+        );
+        validator.error(format!("{at}.retries.perTryTimeout"), message);
+    }
+    if let Some(backoff) = retries.backoff {
+        if backoff.base.is_zero() {
+            let message = "the backoff must be at least 1ms";
+            validator.error(format!("{at}.retries.backoff.base"), message);
+        }
+        if backoff.max.is_some_and(|max| max < backoff.base) {
+            let message = "the maximum backoff is shorter than `base`; increase it";
+            validator.error(format!("{at}.retries.backoff.max"), message);
+        }
+    }
+    let no_budget = retries
+        .budget
+        .is_some_and(|budget| budget.percent == 0 && budget.min_concurrency == Some(0));
+    if no_budget && retries.attempts > 0 {
+        let message = "a budget with `percent: 0` and `minConcurrency: 0` allows no retries; set `attempts: 0` if this is intended";
+        validator.error(format!("{at}.retries.budget"), message);
+    }
+}
+
+fn check_ejection(ejection: &Ejection, at: &str, validator: &mut ObjectValidator<'_>) {
+    for (name, value) in [
+        ("interval", ejection.interval),
+        ("baseTime", ejection.base_time),
+        ("maxTime", ejection.max_time),
+    ] {
+        if value.is_some_and(Duration::is_zero) {
+            let message = "the duration must be at least 1ms; remove the field to use the default";
+            validator.error(format!("{at}.ejection.{name}"), message);
+        }
+    }
+    if let (Some(base), Some(max)) = (ejection.base_time, ejection.max_time)
+        && max < base
+    {
+        let message = format!("{max} is shorter than `baseTime` ({base}); increase it");
+        validator.error(format!("{at}.ejection.maxTime"), message);
+    }
+    if ejection.max_percent == Some(0) && ejection.consecutive_errors > 0 {
+        let message = "with `maxPercent: 0`, no endpoint is ever ejected";
+        validator.warning(format!("{at}.ejection.maxPercent"), message);
+    }
+}

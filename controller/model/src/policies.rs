@@ -1,0 +1,18 @@
+//! The policies that apply to some traffic, and the state that they need.
+
+pub(super) mod backend_tls;
+pub mod egress;
+pub(crate) mod auth;
+pub mod displacement;
+pub(super) mod fault_expiry;
+pub(crate) mod extension;
+pub mod handover;
+pub mod hops;
+pub mod key_sets;
+pub mod policy_attachment;
+pub mod precedence;
+pub mod protective;
+pub(super) mod rate_limits;
+mod requests;
+pub mod rule_match;
+pub mod server_policy;

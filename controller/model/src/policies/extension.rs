@@ -1,0 +1,195 @@
+//! The extension of a policy, by `routedBackends`, to the backends that get its target's traffic.
+//!
+//! Only the objects of the policy's namespace extend it, and only to Services of that namespace.
+//! The result does not depend on which workloads exist, so a canary stays protected while the
+//! stable version has no replicas.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::hops::{Hop, ServicePortName};
+use super::policy_attachment::target_key;
+use super::server_policy::{ServerPolicy, ServerSpec};
+use crate::kinds::fields::metadata::selects;
+use crate::kinds::policy_target::PolicyTarget;
+use crate::{Kind, Mesh, Name, ObjectKey};
+
+/// The ports of one workload to which policies are extended.
+#[derive(Debug, Default)]
+pub struct ExtendedPorts<'a>(BTreeMap<(Kind, &'a Name), BTreeSet<u16>>);
+
+impl<'a> ExtendedPorts<'a> {
+    pub(super) fn insert(&mut self, policy: &ServerPolicy<'a>, port: u16) {
+        let ports = self.0.entry((policy.kind(), policy.name));
+        ports.or_default().insert(port);
+    }
+
+    /// Returns the ports of one policy.
+    pub fn of(&self, kind: Kind, policy: &Name) -> BTreeSet<u16> {
+        self.0.get(&(kind, policy)).cloned().unwrap_or_default()
+    }
+}
+
+impl Mesh {
+    /// Returns the ports of a workload on which policies apply by extension.
+    pub fn extended_ports(&self, workload: &Name) -> ExtendedPorts<'_> {
+        let mut found = ExtendedPorts::default();
+        let policies = self.server_policies(&workload.namespace);
+        if !policies.iter().any(ServerPolicy::is_extended) {
+            return found;
+        }
+        let mut services =
+            self.services_selecting(&workload.namespace, &self.merged_labels(workload));
+        services.extend(self.slice_ports(workload).iter().map(|it| it.service));
+        for hop in self.hops_to(&workload.namespace, |service| services.contains(&service)) {
+            let ports = self.ports_behind(workload, [hop.backend.clone()]);
+            let extended = policies.iter().filter(|it| it.is_extended());
+            for policy in extended.filter(|it| self.can_extend(it, &hop)) {
+                let is_free = |port: &&u16| {
+                    let mut own = policies.iter().filter(|own| takes_precedence(own, policy));
+                    !own.any(|own| self.selects_port(own, workload, **port))
+                };
+                let entry = found.0.entry((policy.kind(), policy.name));
+                entry.or_default().extend(ports.iter().filter(is_free));
+            }
+        }
+        found
+    }
+
+    /// Returns the Service ports to which a policy is extended.
+    pub fn extended_services(&self, policy: &ServerPolicy<'_>) -> BTreeSet<ServicePortName> {
+        if !policy.is_extended() {
+            return BTreeSet::new();
+        }
+        let hops = self.hops_to(&policy.name.namespace, |_| true).into_iter();
+        let followed = hops.filter(|hop| self.can_extend(policy, hop));
+        followed.map(|hop| hop.backend).collect()
+    }
+
+    /// Returns whether `routedBackends: Enforce` extends a policy to the backend of a hop.
+    pub fn can_extend(&self, policy: &ServerPolicy<'_>, hop: &Hop) -> bool {
+        let (namespace, (backend, _)) = (&policy.name.namespace, &hop.backend);
+        let is_local = hop.via.name.namespace == *namespace
+            && backend.namespace == *namespace
+            && self.services().contains_key(backend);
+        let is_protected = |source| self.always_protects(policy, source);
+        // A rate limit counts no request that another rule of its route matches.
+        let is_uncounted = policy.route_target().is_some_and(|target| {
+            policy.kind() == Kind::RateLimitPolicy
+                && target_key(policy.name, target) == hop.via
+                && !self.is_targeted(policy.name, target, hop)
+        });
+        is_local
+            && !is_uncounted
+            && !policy.has_authorizer(&hop.backend)
+            && (self.takes_route_traffic(policy, hop) || policy.sources(hop).any(is_protected))
+    }
+
+    /// Returns whether a hop carries requests of the route or rule that a policy targets, past any
+    /// gateway that would enforce the policy.
+    pub fn takes_route_traffic(&self, policy: &ServerPolicy<'_>, hop: &Hop) -> bool {
+        let Some(target) = policy.route_target() else {
+            return false;
+        };
+        let route = target_key(policy.name, target);
+        let parents = self.parent_ports(&route);
+        let shared = parents.iter().find(|it| hop.parents.contains(it));
+        let (Some((service, _)), Some(rule)) = (shared, hop.rule) else {
+            let mut backends = hop.siblings.iter().chain([&hop.backend]);
+            return hop.is_inbound && hop.via != route && backends.any(|it| parents.contains(it));
+        };
+        if hop.via.name.namespace != route.name.namespace {
+            // A consumer route replaces the routes of the Service's own namespace.
+            return service.namespace == route.name.namespace;
+        }
+        let theirs = self.rule_requests(&hop.via, rule);
+        let mut rules = self
+            .rules_named(&route, target.section_name.as_deref())
+            .into_iter();
+        rules.any(|index| {
+            let ours = self.rule_requests(&route, index);
+            // A policy leaves out the more specific rules of its own route, but of no other.
+            if hop.via == route {
+                ours.shares(&theirs)
+            } else {
+                ours.may_contain(&theirs)
+            }
+        })
+    }
+
+    /// Returns whether a hop belongs to the route or rule that a policy targets.
+    pub fn is_targeted(&self, policy: &Name, target: &PolicyTarget, hop: &Hop) -> bool {
+        let rules = || self.rules_named(&hop.via, target.section_name.as_deref());
+        target_key(policy, target) == hop.via && hop.rule.is_some_and(|it| rules().contains(&it))
+    }
+
+    /// Returns whether a policy applies to any workload that a Service port can select.
+    fn always_protects(&self, policy: &ServerPolicy<'_>, source: &ServicePortName) -> bool {
+        let (name, number) = source;
+        let service = self.service(name);
+        let Some(service) = service.filter(|_| name.namespace == policy.name.namespace) else {
+            return false;
+        };
+        let Some(target) = policy.service_target() else {
+            let selector = policy.selector();
+            return selector.is_some_and(|it| selects(it, &service.selector));
+        };
+        let target_port = service.port(*number).map(|it| it.target());
+        let mut targeted = self.enforcing_services(policy.name, target).into_iter();
+        targeted.any(|other| {
+            let selects_same = self.service(&other.0).is_some_and(|spec| {
+                selects(&spec.selector, &service.selector)
+                    && spec.port(other.1).map(|it| it.target()) == target_port
+            });
+            other == *source || selects_same
+        })
+    }
+
+    /// Returns the hops of a namespace's routes and exports that lead to some Services.
+    fn hops_to(&self, namespace: &str, is_wanted: impl Fn(&Name) -> bool) -> Vec<Hop> {
+        let leads_there = |route: &ObjectKey| {
+            let mut backends = self.backends_of(route).into_iter();
+            backends.any(|(_, _, backend)| is_wanted(&backend.service(&route.name)))
+        };
+        let routes = self.routes_in(namespace).filter(leads_there);
+        let hops = routes.flat_map(|route| self.route_hops(&route));
+        let hops = hops.chain(self.export_hops(namespace));
+        hops.filter(|hop| is_wanted(&hop.backend.0)).collect()
+    }
+}
+
+impl ServerPolicy<'_> {
+    /// Returns the Service ports whose traffic a hop diverts, if the policy protects them.
+    ///
+    /// Without a parent, a gateway's traffic belongs to each backend of a split. So does the
+    /// traffic of a selector, which may match only the canary once a tool has relabelled the stable
+    /// version.
+    pub fn sources<'h>(&self, hop: &'h Hop) -> impl Iterator<Item = &'h ServicePortName> + use<'h> {
+        let has_siblings = hop.is_inbound || self.selector().is_some();
+        let siblings = hop.siblings.iter().filter(move |_| has_siblings);
+        hop.parents.iter().chain(siblings)
+    }
+
+    /// Returns whether the policy sends its checks to this port, which therefore cannot have them.
+    pub fn has_authorizer(&self, port: &ServicePortName) -> bool {
+        self.authorizer().as_ref() == Some(port)
+    }
+
+    /// Returns the Service port to which the policy sends its checks.
+    pub fn authorizer(&self) -> Option<ServicePortName> {
+        let ServerSpec::ExternalAuth(spec) = self.spec else {
+            return None;
+        };
+        let backend = spec.backend_ref.as_ref()?;
+        Some((backend.service(self.name), backend.port))
+    }
+}
+
+/// Returns whether a backend's own policy keeps another from being extended to it. A second `Allow`
+/// policy would admit more clients, and a port verifies tokens in one way.
+pub(super) fn takes_precedence(own: &ServerPolicy<'_>, extended: &ServerPolicy<'_>) -> bool {
+    let is_port_jwt =
+        |it: &ServerPolicy<'_>| it.kind() == Kind::JwtPolicy && it.route_target().is_none();
+    let is_specific = own.target().is_some() || own.selector().is_some();
+    (own.is_allow() && extended.is_allow() && is_specific)
+        || (is_port_jwt(own) && is_port_jwt(extended))
+}

@@ -1,0 +1,122 @@
+//! The ways by which routes, failover and exports send traffic to a backend.
+
+use crate::kinds::Failover;
+use crate::kinds::route::http::mirror::{BackendPosition, all_backends};
+use crate::peering::import_name;
+use crate::{Kind, Mesh, Name, ObjectKey, in_namespace};
+
+/// A Service, an external service or an import, and one of its ports.
+pub type ServicePortName = (Name, u16);
+
+/// One backend to which an object sends traffic.
+#[derive(Clone, Debug)]
+pub struct Hop {
+    /// A route, a `TrafficPolicy` with failover, or a `ServiceExport`.
+    pub via: ObjectKey,
+    /// The index of the route's rule.
+    pub rule: Option<usize>,
+    /// The Service ports that the meshed clients have called.
+    pub parents: Vec<ServicePortName>,
+    /// The other backends for the same paths and methods, as in a canary release.
+    pub siblings: Vec<ServicePortName>,
+    /// Whether the traffic of a gateway or of a peered mesh takes this hop. No route of a Service
+    /// applies to that traffic.
+    pub is_inbound: bool,
+    pub backend: ServicePortName,
+}
+
+impl Mesh {
+    /// Returns the hops of a route: one for each backend and mirror that can get traffic.
+    pub fn route_hops(&self, route: &ObjectKey) -> Vec<Hop> {
+        let parents = self.parent_ports(route);
+        let mut references = self.parents_of(route).iter();
+        let is_inbound = references.any(|parent| parent.kind.has_listeners());
+        let rules = self.rules_of(route).into_iter().enumerate();
+        // A rule that is refused counts, so that its backends keep the policies extended to them.
+        let backends = rules.flat_map(|(index, rule)| {
+            let backends = all_backends(rule.backend_refs, rule.filters);
+            backends.map(move |(position, backend)| (index, position, backend))
+        });
+        // A backend with weight 0 counts, because tools raise weights unattended.
+        let backends: Vec<_> = backends
+            .filter(|(_, position, backend)| {
+                backend.refused.is_none() && !matches!(position, BackendPosition::Authorizer(_))
+            })
+            .map(|(rule, _, it)| (rule, (it.service(&route.name), it.port)))
+            .collect();
+        let hops = backends.iter().map(|(rule, backend)| {
+            let peers = self.peer_rules(route, *rule).into_iter();
+            let siblings = peers.flat_map(|(route, rule)| self.rule_backends(&route, rule));
+            Hop {
+                via: route.clone(),
+                rule: Some(*rule),
+                parents: parents.clone(),
+                siblings: siblings.filter(|it| it != backend).collect(),
+                is_inbound,
+                backend: backend.clone(),
+            }
+        });
+        hops.collect()
+    }
+
+    /// Returns the backends of a rule, without its mirrors.
+    pub fn rule_backends(&self, route: &ObjectKey, rule: usize) -> Vec<ServicePortName> {
+        let rules = self.rules_of(route);
+        let backends = rules.get(rule).into_iter().flat_map(|it| it.backend_refs);
+        let backends = backends.filter(|it| it.refused.is_none());
+        backends
+            .map(|it| (it.service(&route.name), it.port))
+            .collect()
+    }
+
+    /// Returns a hop from each port of a namespace that fails over, to the peered meshes.
+    pub fn failover_hops(&self, namespace: &str) -> Vec<Hop> {
+        let mut hops = Vec::new();
+        for (name, entry) in in_namespace(self.traffic_policies(), namespace) {
+            let (spec, target) = (&entry.object.spec, &entry.object.spec.target_ref);
+            if spec.failover == Failover::None {
+                continue;
+            }
+            let service = target.kind.service(namespace, &target.name);
+            let ports = self.service(&service).into_iter().flat_map(|it| &it.ports);
+            let ports = ports.filter(|it| target.port.is_none_or(|port| port == it.port));
+            hops.extend(ports.map(|port| Hop {
+                via: ObjectKey::new(Kind::TrafficPolicy, name.clone()),
+                rule: None,
+                parents: vec![(service.clone(), port.port)],
+                siblings: Vec::new(),
+                is_inbound: false,
+                backend: (import_name(&service), port.port),
+            }));
+        }
+        hops
+    }
+
+    /// Returns a hop from the peered meshes to each exported port of a namespace.
+    pub fn export_hops(&self, namespace: &str) -> Vec<Hop> {
+        let exports = in_namespace(self.service_exports(), namespace);
+        let hops = exports.flat_map(|(name, _)| {
+            let ports = self.exported_spec(name).into_iter();
+            ports.flat_map(|it| &it.ports).map(move |port| Hop {
+                via: ObjectKey::new(Kind::ServiceExport, name.clone()),
+                rule: None,
+                parents: Vec::new(),
+                siblings: Vec::new(),
+                is_inbound: true,
+                backend: (name.clone(), port.port),
+            })
+        });
+        hops.collect()
+    }
+
+    /// Returns the Service ports to which a route is attached.
+    pub(super) fn parent_ports(&self, route: &ObjectKey) -> Vec<ServicePortName> {
+        let mut found = Vec::new();
+        for service in self.services_routed_by(route) {
+            let ports = self.service(&service).into_iter().flat_map(|it| &it.ports);
+            let ports = ports.filter(|port| self.is_attached_to(route, &service, port));
+            found.extend(ports.map(|port| (service.clone(), port.port)));
+        }
+        found
+    }
+}

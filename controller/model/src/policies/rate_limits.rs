@@ -1,0 +1,150 @@
+//! The workloads and ports on which a `RateLimitPolicy` or a `JWTPolicy` is enforced.
+//!
+//! These are the endpoints of the targeted Service, or of the backends of the targeted route. A
+//! policy never restricts a workload in another namespace. For gateways, see `gateway`, and for
+//! the other backends of routes, `extension`.
+
+use std::collections::BTreeSet;
+
+use super::extension::ExtendedPorts;
+use super::policy_attachment::target_key;
+use super::server_policy::{ServerPolicy, ServerSpec};
+use crate::kinds::{RateLimitPolicySpec, fields::metadata::selects, policy_target::PolicyTarget};
+use crate::{Kind, Mesh, Name};
+
+/// The feature level from which a server that cannot limit rates serves its traffic without a
+/// limit. Below it, the server denies the traffic: replicas of 0.2.0 must translate the same bytes.
+const FAIL_OPEN_LEVEL: u32 = 3;
+
+impl Mesh {
+    /// Returns whether a server that cannot enforce a rate limit denies all requests to the port.
+    pub fn rate_limits_fail_closed(&self) -> bool {
+        self.cluster_level() < FAIL_OPEN_LEVEL
+    }
+
+    /// Returns the Service ports whose endpoints enforce a policy.
+    pub fn rate_limited_services(
+        &self,
+        policy: &Name,
+        spec: &RateLimitPolicySpec,
+    ) -> BTreeSet<(Name, u16)> {
+        let targets = spec.target_ref.iter();
+        let targeted = targets.flat_map(|target| self.enforcing_services(policy, target));
+        let mut services: BTreeSet<_> = targeted.collect();
+        services.extend(self.extended_services(&ServerPolicy {
+            name: policy,
+            spec: ServerSpec::RateLimit(spec),
+        }));
+        services
+    }
+
+    /// Returns the Service ports whose endpoints enforce a policy with this target.
+    pub fn enforcing_services(
+        &self,
+        policy: &Name,
+        target: &PolicyTarget,
+    ) -> BTreeSet<(Name, u16)> {
+        let mut services = self.target_backends(policy, target);
+        services.retain(|(service, _)| service.namespace == policy.namespace);
+        services
+    }
+
+    /// Returns the Service ports, in any namespace, that serve the requests of a policy's target.
+    /// A Gateway has none, and neither has a route without a Service parent.
+    pub(crate) fn target_backends(
+        &self,
+        policy: &Name,
+        target: &PolicyTarget,
+    ) -> BTreeSet<(Name, u16)> {
+        let key = target_key(policy, target);
+        if key.kind() == Kind::Service {
+            let ports = self.service(&key.name).into_iter();
+            return ports
+                .flat_map(|service| &service.ports)
+                .filter(|port| target.port.is_none_or(|number| number == port.port))
+                .map(|port| (key.name.clone(), port.port))
+                .collect();
+        }
+        if !self.has_service_parent(&key) {
+            return BTreeSet::new();
+        }
+        let section = target.section_name.as_deref();
+        self.rules_of(&key)
+            .into_iter()
+            .filter(|rule| section.is_none() || rule.name == section)
+            .flat_map(|rule| rule.backend_refs)
+            .filter(|backend| backend.refused.is_none())
+            .map(|backend| (backend.service(&key.name), backend.port))
+            .collect()
+    }
+
+    /// Returns whether a policy's selector includes a workload, and thus all its ports.
+    pub fn limits_all_ports(
+        &self,
+        policy: &Name,
+        spec: &RateLimitPolicySpec,
+        workload: &Name,
+    ) -> bool {
+        let mut selectors = spec.selector.iter();
+        workload.namespace == policy.namespace
+            && selectors.any(|it| selects(&it.match_labels, &self.merged_labels(workload)))
+    }
+
+    /// Returns the workloads that a policy's selector includes.
+    pub fn rate_limited_by_label(&self, policy: &Name, spec: &RateLimitPolicySpec) -> Vec<Name> {
+        let selector = spec.selector.as_ref();
+        selector.map_or_else(Vec::new, |it| {
+            self.select(&policy.namespace, &it.match_labels)
+        })
+    }
+
+    /// Returns the ports of a workload on which a policy is enforced by its target or by extension.
+    pub fn rate_limited_ports(
+        &self,
+        policy: &Name,
+        spec: &RateLimitPolicySpec,
+        workload: &Name,
+        extended: &ExtendedPorts<'_>,
+    ) -> BTreeSet<u16> {
+        let mut ports = extended.of(Kind::RateLimitPolicy, policy);
+        if let Some(target) = &spec.target_ref {
+            ports.extend(self.enforcing_ports(policy, target, workload));
+        }
+        ports
+    }
+
+    /// Returns the ports of a workload on which a policy with this target is enforced.
+    pub fn enforcing_ports(
+        &self,
+        policy: &Name,
+        target: &PolicyTarget,
+        workload: &Name,
+    ) -> BTreeSet<u16> {
+        if workload.namespace != policy.namespace {
+            return BTreeSet::new();
+        }
+        self.ports_behind(workload, self.enforcing_services(policy, target))
+    }
+
+    /// Returns the ports of a workload to which Service ports of its namespace lead.
+    pub(super) fn ports_behind(
+        &self,
+        workload: &Name,
+        services: impl IntoIterator<Item = (Name, u16)>,
+    ) -> BTreeSet<u16> {
+        let mut ports = BTreeSet::new();
+        let (labels, listed) = (self.merged_labels(workload), self.slice_ports(workload));
+        for (name, number) in services {
+            if let Some(service) = self.service(&name)
+                && let Some(port) = service.port(number)
+                && selects(&service.selector, &labels)
+            {
+                ports.extend(self.target_port(workload, port));
+            }
+            let slices = listed.iter();
+            let slices = slices.filter(|slice| *slice.service == name && slice.port.port == number);
+            ports.extend(slices.map(|slice| slice.target));
+        }
+        ports
+    }
+}

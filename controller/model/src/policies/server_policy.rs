@@ -1,0 +1,147 @@
+//! One view of the kinds of policy that a server's sidecar enforces.
+
+use std::collections::BTreeMap;
+
+use crate::kinds::fields::metadata::selects;
+use crate::kinds::policy_target::{PolicyTarget, RoutedBackends};
+use crate::kinds::{
+    Action, AuthorizationPolicySpec, ExternalAuthPolicySpec, JwtPolicySpec, RateLimitPolicySpec,
+};
+use crate::{Kind, Mesh, Name, ObjectKey, ObjectTable, in_namespace};
+
+/// The spec of a [`ServerPolicy`].
+#[derive(Clone, Copy, Debug)]
+pub enum ServerSpec<'a> {
+    Authorization(&'a AuthorizationPolicySpec),
+    Jwt(&'a JwtPolicySpec),
+    ExternalAuth(&'a ExternalAuthPolicySpec),
+    RateLimit(&'a RateLimitPolicySpec),
+}
+
+/// A stored policy of a kind that sidecars can enforce on inbound traffic.
+#[derive(Clone, Copy, Debug)]
+pub struct ServerPolicy<'a> {
+    pub name: &'a Name,
+    pub spec: ServerSpec<'a>,
+}
+
+impl<'a> ServerPolicy<'a> {
+    pub const fn kind(&self) -> Kind {
+        match self.spec {
+            ServerSpec::Authorization(_) => Kind::AuthorizationPolicy,
+            ServerSpec::Jwt(_) => Kind::JwtPolicy,
+            ServerSpec::ExternalAuth(_) => Kind::ExternalAuthPolicy,
+            ServerSpec::RateLimit(_) => Kind::RateLimitPolicy,
+        }
+    }
+
+    pub fn key(&self) -> ObjectKey {
+        ObjectKey::new(self.kind(), self.name.clone())
+    }
+
+    /// Returns whether both are the same object.
+    pub fn is(&self, other: &ServerPolicy<'_>) -> bool {
+        self.kind() == other.kind() && self.name == other.name
+    }
+
+    /// Returns `None` for a policy that selects workloads by label or by namespace.
+    pub const fn target(&self) -> Option<&'a PolicyTarget> {
+        match self.spec {
+            ServerSpec::Authorization(spec) => spec.target_ref.as_ref(),
+            ServerSpec::Jwt(spec) => spec.target_ref.as_ref(),
+            ServerSpec::ExternalAuth(spec) => spec.target_ref.as_ref(),
+            ServerSpec::RateLimit(spec) => spec.target_ref.as_ref(),
+        }
+    }
+
+    /// Returns the target if it is a Service.
+    pub(crate) fn service_target(&self) -> Option<&'a PolicyTarget> {
+        self.target().filter(|it| it.object_kind() == Kind::Service)
+    }
+
+    /// Returns the target if it is a route.
+    pub fn route_target(&self) -> Option<&'a PolicyTarget> {
+        self.target().filter(|it| it.object_kind().is_route())
+    }
+
+    pub fn selector(&self) -> Option<&'a BTreeMap<String, String>> {
+        let selector = match self.spec {
+            ServerSpec::Authorization(spec) => &spec.selector,
+            ServerSpec::Jwt(spec) => &spec.selector,
+            ServerSpec::ExternalAuth(spec) => &spec.selector,
+            ServerSpec::RateLimit(spec) => &spec.selector,
+        };
+        Some(&selector.as_ref()?.match_labels)
+    }
+
+    pub const fn routed_backends(&self) -> Option<RoutedBackends> {
+        match self.spec {
+            ServerSpec::Authorization(spec) => spec.routed_backends,
+            ServerSpec::Jwt(spec) => spec.routed_backends,
+            ServerSpec::ExternalAuth(spec) => spec.routed_backends,
+            ServerSpec::RateLimit(spec) => spec.routed_backends,
+        }
+    }
+
+    /// Returns whether the policy asks to be extended to the backends of routes.
+    pub fn is_extended(&self) -> bool {
+        self.routed_backends().is_some_and(RoutedBackends::extends)
+    }
+
+    /// Returns whether the policy accepts that the backends of routes do not enforce it.
+    pub fn is_exempt(&self) -> bool {
+        self.routed_backends() == Some(RoutedBackends::Exempt)
+    }
+
+    /// Returns whether the policy only counts the traffic that it would reject.
+    pub const fn is_audit(&self) -> bool {
+        match self.spec {
+            ServerSpec::Authorization(spec) => spec.audit,
+            ServerSpec::RateLimit(spec) => spec.audit,
+            ServerSpec::Jwt(_) | ServerSpec::ExternalAuth(_) => false,
+        }
+    }
+
+    /// Returns whether this is an `Allow` policy outside audit mode.
+    pub fn is_allow(&self) -> bool {
+        matches!(self.spec, ServerSpec::Authorization(it) if it.action == Action::Allow && !it.audit)
+    }
+}
+
+impl Mesh {
+    /// Returns a namespace's server policies, by kind and then by name.
+    pub fn server_policies(&self, namespace: &str) -> Vec<ServerPolicy<'_>> {
+        fn list<'a, S>(
+            table: &'a ObjectTable<S>,
+            namespace: &str,
+            wrap: fn(&'a S) -> ServerSpec<'a>,
+        ) -> impl Iterator<Item = ServerPolicy<'a>> {
+            in_namespace(table, namespace).map(move |(name, entry)| ServerPolicy {
+                name,
+                spec: wrap(&entry.object.spec),
+            })
+        }
+        let (authorization, external) =
+            (self.authorization_policies(), self.external_auth_policies());
+        let limits = self.rate_limit_policies();
+        list(authorization, namespace, ServerSpec::Authorization)
+            // Only gateways authorize by route.
+            .filter(|policy| policy.route_target().is_none())
+            .chain(list(self.jwt_policies(), namespace, ServerSpec::Jwt))
+            .chain(list(external, namespace, ServerSpec::ExternalAuth))
+            .chain(list(limits, namespace, ServerSpec::RateLimit))
+            .collect()
+    }
+
+    /// Returns whether a policy's own target or selector includes a port of a workload in the
+    /// policy's namespace.
+    pub fn selects_port(&self, policy: &ServerPolicy<'_>, workload: &Name, port: u16) -> bool {
+        match (policy.target(), policy.selector()) {
+            (Some(target), _) => self
+                .enforcing_ports(policy.name, target, workload)
+                .contains(&port),
+            (None, Some(selector)) => selects(selector, &self.merged_labels(workload)),
+            (None, None) => true,
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Trust roots, sealed secrets and issuing certificates. No secret here is ever in plaintext.
+
+use bytes::Bytes;
+
+use crate::codec::sha256;
+
+/// A root's phase in a rotation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
+#[repr(i32)]
+pub enum RootPhase {
+    /// Signs new issuing certificates.
+    Active = 0,
+    /// In every trust bundle, but not signing yet.
+    Prepared = 1,
+    /// In every trust bundle until its last leaf has expired.
+    Retiring = 2,
+}
+
+/// A trust root, which is served to proxies.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Root {
+    /// DER.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub certificate: Bytes,
+    #[prost(enumeration = "RootPhase", tag = "2")]
+    pub phase: i32,
+    /// When the root entered its phase, in Unix seconds.
+    #[prost(int64, tag = "3")]
+    pub since: i64,
+    /// This root cross-signed by the previous one (DER), for clients that know only that one. May
+    /// be empty.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub cross_signed: Bytes,
+    /// An external CA's certificate for this root's subject and key, then those of the CAs above
+    /// it (DER). The mesh itself trusts none of them. From feature level 3.
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub external_chain: Vec<Bytes>,
+}
+
+impl Root {
+    /// Returns the SHA-256 of the DER certificate.
+    pub fn sha256(&self) -> [u8; 32] {
+        sha256(&self.certificate)
+    }
+
+    /// Returns whether an external CA has signed this root.
+    pub fn is_external(&self) -> bool {
+        !self.external_chain.is_empty()
+    }
+}
+
+/// A secret that was encrypted before it was proposed.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct SealedSecret {
+    /// For example `data-key` or `root/<fingerprint>`.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// Id of the key that decrypts it.
+    #[prost(string, tag = "2")]
+    pub sealed_by: String,
+    /// Nonce, ciphertext and tag, in the layout of `identity`.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub blob: Bytes,
+}
+
+/// A controller's issuing certificate.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Issuer {
+    /// Hex.
+    #[prost(string, tag = "1")]
+    pub serial: String,
+    /// The controller's name.
+    #[prost(string, tag = "2")]
+    pub controller: String,
+    /// DER.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub certificate: Bytes,
+    /// Unix seconds.
+    #[prost(int64, tag = "4")]
+    pub not_before: i64,
+    /// Unix seconds. The entry is removed after this time.
+    #[prost(int64, tag = "5")]
+    pub not_after: i64,
+}

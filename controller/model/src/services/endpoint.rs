@@ -1,0 +1,306 @@
+//! Service endpoints: the registered instances and sidecar-less workloads that a selector matches.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use imbl::OrdSet;
+use xds_api::node::PROTECTION_LEVEL;
+use xds_api::runtime::address_guard::classify;
+
+use crate::peering::imported_name;
+use crate::{
+    Health, Instance, Mesh, MeshMode, Name,
+    kinds::{PortRef, ServicePort, ServiceSpec, WorkloadSpec, fields::metadata::selects},
+    multimap::{self, MultiMap},
+};
+
+/// One endpoint of a Service port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServiceEndpoint {
+    /// The workload.
+    pub name: Name,
+    /// Never empty.
+    pub addresses: Vec<IpAddr>,
+    /// The port on which the application listens.
+    pub port: u16,
+    /// Always healthy for a workload without a sidecar.
+    pub health: Health,
+    /// Whether it is terminating but still serving.
+    pub draining: bool,
+    /// How the endpoint is reached.
+    pub mesh: MeshMode,
+    /// 0 without a sidecar.
+    pub mesh_port: u16,
+    /// Empty without a sidecar.
+    pub identity: String,
+    /// `<region>/<zone>`, or empty.
+    pub locality: String,
+    /// A pod's node, or empty.
+    pub node: String,
+    /// The mesh index of the last change to the endpoint's instance or workload.
+    pub changed_at: u64,
+}
+
+/// Maps (namespace, key, value) to the names with that label. Derived, never stored.
+pub(crate) type LabelIndex = MultiMap<(String, String, String), String>;
+
+/// Returns the label under which a Service is indexed. Every workload that it selects has it.
+pub(crate) fn selector_key(name: &Name, spec: &ServiceSpec) -> Option<(String, String, String)> {
+    let (key, value) = spec.selector.first_key_value()?;
+    Some((name.namespace.clone(), key.clone(), value.clone()))
+}
+
+impl Mesh {
+    /// Returns the endpoints of a Service port, ready or not: first those that the selector
+    /// matches, then those that EndpointSlices list. An import has those of this mesh's export.
+    pub fn endpoints(&self, service: &Name, port: u16) -> Vec<ServiceEndpoint> {
+        if let Some(exported) = imported_name(service) {
+            let spec = self.exported_spec(&exported);
+            return spec.map_or_else(Vec::new, |_| self.endpoints(&exported, port));
+        }
+        let Some(spec) = self.service(service) else {
+            return Vec::new();
+        };
+        let Some(service_port) = spec.port(port) else {
+            return Vec::new();
+        };
+        let selected = self.select(&service.namespace, &spec.selector);
+        let selected = selected.iter();
+        let selected = selected.filter(|name| self.slice_instance(name).is_none());
+        let mut endpoints: Vec<ServiceEndpoint> = selected
+            .filter_map(|name| self.endpoint(name, service_port))
+            .collect();
+        // kube-proxy uses the conditions in an EndpointSlice unchanged.
+        if spec.publish_not_ready_addresses {
+            for endpoint in &mut endpoints {
+                endpoint.health = Health::Healthy;
+                endpoint.draining = false;
+            }
+        }
+        endpoints.extend(self.slice_endpoints(service, service_port));
+        // No client would accept a revoked certificate.
+        endpoints.retain(|endpoint| !self.revocations.contains_key(&endpoint.identity));
+        self.remove_withheld(&mut endpoints);
+        let prefer_family = |endpoint| self.prefer_ip_family(endpoint, &spec.cluster_ips);
+        endpoints.into_iter().filter_map(prefer_family).collect()
+    }
+
+    /// For a single-stack Service, moves an endpoint's addresses of that IP family first, because
+    /// the application may listen on no other. Returns `None` for an EndpointSlice endpoint of the
+    /// other family, which kube-proxy also omits.
+    fn prefer_ip_family(
+        &self,
+        mut endpoint: ServiceEndpoint,
+        cluster_ips: &[IpAddr],
+    ) -> Option<ServiceEndpoint> {
+        let has_v4 = cluster_ips.iter().any(IpAddr::is_ipv4);
+        let has_v6 = cluster_ips.iter().any(IpAddr::is_ipv6);
+        if has_v4 == has_v6 {
+            return Some(endpoint);
+        }
+        let is_other_family = |address: &IpAddr| address.is_ipv4() != has_v4;
+        endpoint.addresses.sort_by_key(is_other_family);
+        let entry = self.instances.get(&endpoint.name);
+        let is_from_slice =
+            entry.is_some_and(|entry| entry.instance.source.is_some() && !entry.instance.is_pod());
+        let is_excluded = is_from_slice && endpoint.addresses.first().is_some_and(is_other_family);
+        (!is_excluded).then_some(endpoint)
+    }
+
+    /// Returns the sorted names of the workloads and instances in a namespace that a selector
+    /// matches.
+    pub fn select(&self, namespace: &str, selector: &BTreeMap<String, String>) -> Vec<Name> {
+        // Start with the rarest label, to compare the others on few candidates.
+        let sets: Option<Vec<&OrdSet<String>>> = selector
+            .iter()
+            .map(|(key, value)| {
+                self.labels
+                    .get(&(namespace.to_owned(), key.clone(), value.clone()))
+            })
+            .collect();
+        let Some(rarest) = sets.and_then(|sets| sets.into_iter().min_by_key(|set| set.len()))
+        else {
+            return Vec::new();
+        };
+        let names = rarest
+            .iter()
+            .map(|name| Name::new(namespace, name.as_str()));
+        names
+            .filter(|name| selects(selector, &self.merged_labels(name)))
+            .collect()
+    }
+
+    /// Returns the sorted Services of a namespace whose selector matches these labels.
+    pub fn services_selecting(
+        &self,
+        namespace: &str,
+        labels: &BTreeMap<String, String>,
+    ) -> Vec<&Name> {
+        let candidates = labels.iter().filter_map(|(key, value)| {
+            self.selectors
+                .get(&(namespace.to_owned(), key.clone(), value.clone()))
+        });
+        let mut services: Vec<&Name> = candidates
+            .flatten()
+            .filter_map(|name| self.services().get_key_value(&Name::new(namespace, name)))
+            .filter(|(_, entry)| selects(&entry.object.spec.selector, labels))
+            .map(|(name, _)| name)
+            .collect();
+        services.sort_unstable();
+        services
+    }
+
+    /// Merges the labels of the instance and the workload with this name. The workload's win,
+    /// because an operator set them, while an instance reports its own.
+    pub fn merged_labels(&self, name: &Name) -> BTreeMap<String, String> {
+        let reported = self.instance(name).map(|instance| instance.labels.clone());
+        let mut labels = reported.unwrap_or_default();
+        if let Some(workload) = self.workloads().get(name) {
+            labels.extend(workload.object.metadata.labels.clone());
+        }
+        labels
+    }
+
+    /// Updates the label index after the labels of `name` have changed.
+    pub(crate) fn reindex_labels(&mut self, name: &Name, before: BTreeMap<String, String>) {
+        let after = self.merged_labels(name);
+        let only_in = |labels: &BTreeMap<String, String>, other: &BTreeMap<String, String>| {
+            labels
+                .iter()
+                .filter(|(key, value)| other.get(*key) != Some(*value))
+                .map(|(key, value)| (name.namespace.clone(), key.clone(), value.clone()))
+                .collect::<Vec<_>>()
+        };
+        multimap::remove(&mut self.labels, only_in(&before, &after), &name.name);
+        multimap::insert(&mut self.labels, only_in(&after, &before), &name.name);
+    }
+
+    /// Resolves a Service port to its target port on a workload.
+    pub fn target_port(&self, workload: &Name, port: &ServicePort) -> Option<u16> {
+        match port.target() {
+            PortRef::Number(number) => Some(number),
+            PortRef::Name(name) => {
+                named_port(self.instance(workload), self.workload(workload), &name)
+            }
+        }
+    }
+
+    /// Returns a selected workload's endpoint for a Service port.
+    pub fn endpoint(&self, name: &Name, service_port: &ServicePort) -> Option<ServiceEndpoint> {
+        let workload = self.workloads().get(name);
+        let workload_changed = workload.map_or(0, |entry| entry.changed_at);
+        let spec = workload.map(|entry| &entry.object.spec);
+        let endpoint = match self.instances.get(name) {
+            Some(entry) => {
+                let changed_at = entry.changed_at.max(workload_changed);
+                let endpoint = instance_endpoint(&entry.instance, spec, service_port, changed_at)?;
+                match self.pod_behind(&entry.instance) {
+                    Some(pod) => ServiceEndpoint {
+                        mesh: pod.instance.mesh(),
+                        mesh_port: u16::try_from(pod.instance.mesh_port).unwrap_or(0),
+                        identity: pod.instance.identity.clone(),
+                        changed_at: changed_at.max(pod.changed_at),
+                        ..endpoint
+                    },
+                    None => endpoint,
+                }
+            }
+            None => workload_endpoint(name, spec?, service_port, workload_changed)?,
+        };
+        // Users of a Kubernetes namespace must not be able to route clients to the clients' own
+        // host-local listeners. The API server does not prevent it: `127.0.0.1` is a valid name in
+        // an FQDN EndpointSlice, and nodes report their pods' addresses themselves.
+        let is_authenticated = endpoint.mesh != MeshMode::None;
+        let is_forbidden = |address: &IpAddr| {
+            is_host_local(address)
+                || (self.cluster_level() >= PROTECTION_LEVEL && classify(*address).is_some())
+        };
+        let targets_localhost = !is_authenticated
+            && self.is_k8s_namespace(&name.namespace)
+            && endpoint.addresses.iter().any(is_forbidden);
+        (!targets_localhost).then_some(endpoint)
+    }
+}
+
+/// Returns whether an address means something else on each host: loopback, link-local or
+/// unspecified.
+pub fn is_host_local(address: &IpAddr) -> bool {
+    let address = address.to_canonical();
+    let is_link_local = match address {
+        IpAddr::V4(v4) => v4.is_link_local(),
+        IpAddr::V6(v6) => v6.is_unicast_link_local(),
+    };
+    is_link_local || address.is_loopback() || address.is_unspecified()
+}
+
+/// Returns `None` if the instance does not serve the port or has no address yet.
+fn instance_endpoint(
+    instance: &Instance,
+    workload: Option<&WorkloadSpec>,
+    service_port: &ServicePort,
+    changed_at: u64,
+) -> Option<ServiceEndpoint> {
+    let number = match service_port.target() {
+        PortRef::Number(number) => number,
+        PortRef::Name(port_name) => named_port(Some(instance), workload, &port_name)?,
+    };
+    let health = instance.health_of(number)?;
+    let locality = match workload {
+        Some(spec) if !spec.locality.is_empty() => spec.locality.clone(),
+        _ => instance.locality.clone(),
+    };
+    let addresses: Vec<IpAddr> = instance.ip_addresses().collect();
+    (!addresses.is_empty()).then(|| ServiceEndpoint {
+        name: instance.name.clone(),
+        addresses,
+        port: number,
+        health,
+        draining: instance.draining,
+        mesh: instance.mesh(),
+        mesh_port: u16::try_from(instance.mesh_port).unwrap_or(0),
+        identity: instance.identity.clone(),
+        locality,
+        node: instance.node.clone(),
+        changed_at,
+    })
+}
+
+/// A workload that lists no ports serves any port number.
+fn workload_endpoint(
+    name: &Name,
+    spec: &WorkloadSpec,
+    service_port: &ServicePort,
+    changed_at: u64,
+) -> Option<ServiceEndpoint> {
+    let port = match service_port.target() {
+        PortRef::Number(number) => {
+            let listed = spec.ports.is_empty() || spec.ports.iter().any(|port| port.port == number);
+            listed.then_some(number)?
+        }
+        PortRef::Name(port_name) => named_port(None, Some(spec), &port_name)?,
+    };
+    (!spec.addresses.is_empty()).then(|| ServiceEndpoint {
+        name: name.clone(),
+        addresses: spec.addresses.clone(),
+        port,
+        health: Health::Healthy,
+        draining: false,
+        mesh: MeshMode::None,
+        mesh_port: 0,
+        identity: String::new(),
+        locality: spec.locality.clone(),
+        node: String::new(),
+        changed_at,
+    })
+}
+
+/// Resolves a port name. The instance's ports take precedence over the workload's.
+fn named_port(
+    instance: Option<&Instance>,
+    workload: Option<&WorkloadSpec>,
+    name: &str,
+) -> Option<u16> {
+    let registered = instance.and_then(|it| it.ports.iter().find(|port| port.name == name));
+    let declared = || workload?.ports.iter().find(|port| port.name == name);
+    let number = registered.and_then(|port| u16::try_from(port.port).ok());
+    number.or_else(|| Some(declared()?.port))
+}

@@ -1,0 +1,202 @@
+//! Instances: registered workloads, with their addresses, ports and health.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use xds_api::node::PROTECTION_LEVEL;
+
+use crate::{K8sSource, KUBE_PROXY_LEVEL, Name, kinds::AccessLog};
+
+/// The protocol of a port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
+#[repr(i32)]
+pub enum Protocol {
+    Detect = 0,
+    Http1 = 1,
+    Http2 = 2,
+    Grpc = 3,
+    Tcp = 4,
+    Tls = 5,
+}
+
+/// How a workload is reached through the mesh.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
+#[repr(i32)]
+pub enum MeshMode {
+    None = 0,
+    Native = 1,
+    Envoy = 2,
+    Grpc = 3,
+}
+
+/// The result of the sidecar's health checks of its application.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
+#[repr(i32)]
+pub enum Health {
+    /// Not checked yet. Receives no traffic.
+    Unknown = 0,
+    /// Receives traffic.
+    Healthy = 1,
+    /// Receives no traffic.
+    Unhealthy = 2,
+}
+
+/// A registered sidecar with its workload.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Instance {
+    /// The workload's name; unique in its namespace.
+    #[prost(message, required, tag = "1")]
+    pub name: Name,
+    /// IPv4 or IPv6 addresses as text. `apply` rejects anything else.
+    #[prost(string, repeated, tag = "2")]
+    pub addresses: Vec<String>,
+    /// Self-reported labels. Those of a `Workload` with the same name take precedence.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub labels: BTreeMap<String, String>,
+    /// The ports on which the workload listens.
+    #[prost(message, repeated, tag = "4")]
+    pub ports: Vec<InstancePort>,
+    /// How the workload is reached.
+    #[prost(enumeration = "MeshMode", tag = "5")]
+    pub mesh: i32,
+    /// The port on which the sidecar accepts mesh connections.
+    #[prost(uint32, tag = "6")]
+    pub mesh_port: u32,
+    /// `<region>/<zone>`, or empty.
+    #[prost(string, tag = "7")]
+    pub locality: String,
+    /// The SPIFFE id that the sidecar authenticated with when it registered.
+    #[prost(string, tag = "8")]
+    pub identity: String,
+    /// Chosen when the sidecar starts. A newer process can take over the name, an older one cannot.
+    #[prost(uint64, tag = "9")]
+    pub generation: u64,
+    /// The listeners of the workload's Envoy.
+    #[prost(message, optional, tag = "10")]
+    pub envoy: Option<EnvoyListeners>,
+    /// For a pod, which may listen on any port: the health of unlisted ports. `None` if there are
+    /// none.
+    #[prost(enumeration = "Health", optional, tag = "11")]
+    pub other_ports: Option<i32>,
+    /// The Kubernetes object that defines the instance. `None` if its sidecar registered it.
+    #[prost(message, optional, tag = "12")]
+    pub source: Option<K8sSource>,
+    /// The node that a pod runs on.
+    #[prost(string, tag = "13")]
+    pub node: String,
+    /// For a pod: the requested format of its inbound access log, if any.
+    #[prost(enumeration = "AccessLog", optional, tag = "14")]
+    pub access_log: Option<i32>,
+    /// Whether a pod or an EndpointSlice endpoint is terminating but still serving. Its ports are
+    /// unhealthy meanwhile.
+    #[prost(bool, tag = "15")]
+    pub draining: bool,
+    /// The addresses of the node that a pod runs on.
+    #[prost(string, repeated, tag = "16")]
+    pub node_addresses: Vec<String>,
+    /// The controller that manages a pod, such as its Deployment.
+    #[prost(message, optional, boxed, tag = "17")]
+    pub owner: Option<Box<Owner>>,
+    /// The domain of the identities in `l5d-client-id`, if the pod's proxy sets that header.
+    #[prost(string, optional, tag = "40")]
+    pub linkerd_domain: Option<String>,
+}
+
+/// The Kubernetes controller of a pod, in the pod's namespace.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Owner {
+    /// For example `Deployment`.
+    #[prost(string, tag = "1")]
+    pub kind: String,
+    #[prost(string, tag = "2")]
+    pub name: String,
+}
+
+impl Owner {
+    /// Creates an owner.
+    pub fn new(kind: &str, name: &str) -> Self {
+        Self {
+            kind: kind.to_owned(),
+            name: name.to_owned(),
+        }
+    }
+}
+
+/// The addresses that an Envoy binds, as `<ip>:<port>`.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct EnvoyListeners {
+    /// For mesh TLS, and for inbound connections redirected from the workload's ports.
+    #[prost(string, repeated, tag = "1")]
+    pub mesh: Vec<String>,
+    /// For the workload's redirected outbound connections. Empty without redirection.
+    #[prost(string, repeated, tag = "2")]
+    pub outbound: Vec<String>,
+}
+
+impl Instance {
+    /// Returns whether all its ports are healthy.
+    pub fn is_healthy(&self) -> bool {
+        let listed = self.ports.iter().map(|port| port.health);
+        let mut ports = listed.chain(self.other_ports);
+        ports.all(|health| health == Health::Healthy as i32)
+    }
+
+    /// Returns the addresses, in the order in which they were registered.
+    pub fn ip_addresses(&self) -> impl Iterator<Item = IpAddr> + '_ {
+        self.addresses
+            .iter()
+            .filter_map(|address| address.parse().ok())
+    }
+
+    /// Whether this is a pod. EndpointSlice endpoints also come from Kubernetes, but serve only
+    /// listed ports.
+    pub fn is_pod(&self) -> bool {
+        self.source.is_some() && self.other_ports.is_some()
+    }
+
+    /// Returns a copy without the fields that a feature level lacks, or `None` if it sets none.
+    pub fn downgraded(&self, level: u32) -> Option<Self> {
+        let is_newer = self.draining || !self.node_addresses.is_empty() || self.owner.is_some();
+        let mut older = (is_newer && level < KUBE_PROXY_LEVEL).then(|| Self {
+            draining: false,
+            node_addresses: Vec::new(),
+            owner: None,
+            ..self.clone()
+        });
+        if self.linkerd_domain.is_some() && level < PROTECTION_LEVEL {
+            older.get_or_insert_with(|| self.clone()).linkerd_domain = None;
+        }
+        older
+    }
+
+    /// Returns the port with this number.
+    pub fn port(&self, number: u16) -> Option<&InstancePort> {
+        self.ports
+            .iter()
+            .find(|port| port.port == u32::from(number))
+    }
+
+    /// Returns a port's health, or `None` if the port is not served.
+    pub fn health_of(&self, number: u16) -> Option<Health> {
+        let listed = self.port(number).map(InstancePort::health);
+        listed.or_else(|| self.other_ports.is_some().then(|| self.other_ports()))
+    }
+}
+
+/// A port of an instance.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct InstancePort {
+    /// May be empty.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// 1 to 65535. `apply` rejects other values.
+    #[prost(uint32, tag = "2")]
+    pub port: u32,
+    #[prost(enumeration = "Protocol", tag = "3")]
+    pub protocol: i32,
+    /// As last reported.
+    #[prost(enumeration = "Health", tag = "4")]
+    pub health: i32,
+    /// The application's address, for its Envoy. Empty means this port on 127.0.0.1.
+    #[prost(string, tag = "5")]
+    pub app_address: String,
+}

@@ -1,0 +1,135 @@
+//! Finalizes upgrades: on request, for a write that needs the new feature level, or when the
+//! rollback window has ended.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use xds_api::node::LEVEL;
+
+use super::bootstrap::send_hello;
+use crate::core::RaftNode;
+use crate::{Consistency, Raft};
+use controller_core::consensus::{ConsensusError, FinalizeError};
+use controller_model::command::SetLevel;
+use controller_model::upgrade::UpgradeBlocker;
+use controller_model::{ApplyResult, Command, Proposal, Rejection, RejectionCode, State};
+use controller_store::upgrade_marker;
+
+/// How long an upgrade can be rolled back once all controllers run the new version: seven days, so
+/// that weekly jobs have run.
+const ROLLBACK_WINDOW_SECONDS: i64 = 7 * 24 * 3600;
+/// How long a controller may take to report its feature level.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Raft {
+    /// Raises the feature level to that of this version. Returns the previous level.
+    pub async fn finalize_upgrade(&self, author: &str) -> Result<u32, FinalizeError> {
+        let core = self.require_core()?;
+        let state = self.read(Consistency::Consistent).await?.state;
+        let previous = state.mesh().level();
+        if state.is_finalized() {
+            return Ok(previous);
+        }
+        if let Some(blocker) = state.upgrade_blocker() {
+            return Err(blocker.into());
+        }
+        self.probe_levels(&core).await?;
+        let proposal = Proposal {
+            author: author.to_owned(),
+            ..self.internal_proposal(Command::SetLevel(SetLevel { level: LEVEL }))
+        };
+        // A rejection means that the level is higher already.
+        self.propose_admitted(&core, proposal).await?;
+        tracing::info!(level = LEVEL, author, "finalized the upgrade");
+        Ok(previous)
+    }
+
+    /// Fails unless every other member responds and supports the new level. Member records are not
+    /// enough: a controller that is down may return with its old binary, and could not start.
+    async fn probe_levels(&self, core: &RaftNode) -> Result<(), FinalizeError> {
+        let (inner, peers) = (&self.0, core.peers());
+        let others = peers.iter().filter(|(id, _)| **id != core.node);
+        let probes = others.map(|(id, peer)| async move {
+            let (settings, address) = (&inner.settings, &peer.address);
+            let (directory, connections) = (&inner.directory, &inner.connections);
+            let hello = send_hello(settings, directory, connections, address, PROBE_TIMEOUT).await;
+            match hello.filter(|hello| hello.directory == peer.directory) {
+                Some(hello) if hello.max_level >= LEVEL => Ok(()),
+                Some(hello) => Err(UpgradeBlocker::OlderControllers(vec![hello.name]).into()),
+                None => Err(FinalizeError::Unreachable(self.name_of(*id))),
+            }
+        });
+        join_all(probes).await.into_iter().collect()
+    }
+
+    /// Checks a proposal against the feature level, and finalizes the upgrade if the proposal needs
+    /// that. Returns the result of a proposal that must not be appended to the log.
+    ///
+    /// This is checked locally, because an older leader would append the command.
+    pub async fn admit(&self, proposal: &Proposal) -> Result<Option<ApplyResult>, ConsensusError> {
+        let local = self.0.state.borrow().clone();
+        if local.check_level(&proposal.command).is_ok() {
+            return Ok(None);
+        }
+        // The level may have risen a moment ago.
+        let state = self.read(Consistency::Consistent).await?.state;
+        let rejected = |rejection| Some(ApplyResult::rejected(state.mesh().index(), rejection));
+        if !state.is_finalized_by(&proposal.command) {
+            let rejection = state.check_level(&proposal.command).err();
+            return Ok(rejection.and_then(rejected));
+        }
+        // A write that fails must not end the rollback window.
+        let (_, result) = state.dry_run(&proposal.author, proposal.command.clone());
+        if result.rejection.is_some() {
+            return Ok(Some(result));
+        }
+        match self.finalize_upgrade(&proposal.author).await {
+            Ok(_) => Ok(None),
+            Err(FinalizeError::Consensus(error)) => Err(error),
+            Err(error) => {
+                let message = format!("the objects need a higher feature level, but {error}");
+                Ok(rejected(Rejection::new(RejectionCode::Conflict, message)))
+            }
+        }
+    }
+
+    /// Returns when the rollback window ends, in Unix seconds, if the upgrade can be finalized.
+    pub fn rollback_deadline(&self, state: &State) -> Option<i64> {
+        let since = self.0.upgraded_at.borrow().filter(|_| state.can_finalize());
+        since.map(|since| since.saturating_add(ROLLBACK_WINDOW_SECONDS))
+    }
+
+    /// Starts the rollback window when the upgrade can be finalized, and resets it on a rollback or
+    /// a hold, so that removing the hold by mistake can be undone. Every member does so, because
+    /// any of them may be the leader when the window ends.
+    pub(crate) async fn track_rollback_window(&self) {
+        let state = self.0.state.borrow().clone();
+        let is_open = state.can_finalize();
+        if is_open == self.0.upgraded_at.borrow().is_some() {
+            return;
+        }
+        let since = is_open.then(|| state.time_seconds());
+        let directory = Arc::clone(&self.0.directory);
+        let write = move || upgrade_marker::write(&directory, LEVEL, since);
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+            tracing::warn!(%error, "cannot record the start of the rollback window");
+        }
+        self.0.upgraded_at.send_replace(since);
+    }
+
+    /// Finalizes the upgrade if its rollback window has ended.
+    pub(crate) async fn finalize_if_due(&self, state: &State) {
+        let deadline = self.rollback_deadline(state);
+        let is_due = deadline.is_some_and(|deadline| deadline <= state.time_seconds());
+        // A probe of an unreachable member would delay every maintenance round.
+        if is_due
+            && self.members().iter().all(|status| status.is_reachable)
+            && let Err(error) = self
+                .finalize_upgrade("the end of the rollback window")
+                .await
+        {
+            tracing::debug!(%error, "cannot finalize the upgrade; retrying in the next round");
+        }
+    }
+}

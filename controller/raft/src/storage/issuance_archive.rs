@@ -1,0 +1,236 @@
+//! Long-term archive of certificate issuance records, beyond those in the replicated state.
+//!
+//! Each controller keeps every record in a local table long after the certificate expires, as disk
+//! space allows. A controller that joined late or installed a snapshot backfills from its peers.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use prost::Message;
+use tonic::Status;
+use xds_api::maille::v1 as proto;
+
+use super::state_machine::{issuance_row, run_blocking};
+use crate::Raft;
+use crate::core::RaftNode;
+use crate::transport::network::with_timeout;
+use crate::types::NodeId;
+use controller_core::consensus::wait_throttled;
+use controller_model::IssuanceRecord;
+use controller_store::table::{Row, Table};
+
+/// Records may use a quarter of the disk. With tens of thousands of pod starts a day, three months
+/// of records would otherwise fill it and block all writes, including certificate issuance.
+const DISK_DIVISOR: u64 = 4;
+/// Disk usage per record. sled may use twice as much until it compacts.
+pub(crate) const RECORD_BYTES: u64 = 500;
+/// Records read, fetched or pruned per batch.
+const BATCH_SIZE: usize = 1024;
+/// Delay between batches while there is work.
+const BATCH_INTERVAL: Duration = Duration::from_millis(500);
+/// How often to prune while nothing is issued. Records are retained for months.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60 * 60);
+/// Delay after a failed batch, including one that needs an unreachable peer.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Timeout for fetching one batch from a peer.
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Prunes and backfills the archive until the stage stops.
+pub(crate) async fn run(raft: Raft, core: Arc<RaftNode>) {
+    let stopping = raft.0.stage.stopping();
+    let mut state = raft.state();
+    let (mut next, mut issued) = (1, 0);
+    let mut is_logged = false;
+    loop {
+        let step = async {
+            let first = raft.first_record_to_retain(issued);
+            let pruned = raft.prune_records(&core, first, &mut is_logged).await?;
+            let remaining = first.max(next)..issued + 1;
+            let reached = raft.backfill_records(&core, remaining).await?;
+            Ok::<_, std::io::Error>((reached, pruned))
+        };
+        let (delay, is_idle) = match step.await {
+            Ok((reached, pruned)) => {
+                let advanced = std::mem::replace(&mut next, reached) != reached;
+                (BATCH_INTERVAL, !advanced && !pruned)
+            }
+            Err(error) => {
+                tracing::debug!(%error, next, "issuance log maintenance failed; retrying later");
+                (RETRY_DELAY, false)
+            }
+        };
+        let wait = async {
+            if is_idle {
+                let more = wait_throttled(&mut state, |state| state.issuance().count() >= next);
+                drop(tokio::time::timeout(IDLE_INTERVAL, more).await);
+            }
+            // New records reach the table slightly later than the state.
+            let issued = state.borrow().issuance().count();
+            tokio::time::sleep(delay).await;
+            issued
+        };
+        tokio::select! {
+            () = stopping.cancelled() => return,
+            count = wait => issued = count,
+        }
+    }
+}
+
+impl Raft {
+    /// Returns the number of the oldest record that fits on disk, given `issued` records in total.
+    fn first_record_to_retain(&self, issued: u64) -> u64 {
+        let disk_share = || Some(self.disk_monitor().usage().ok()?.total / DISK_DIVISOR);
+        let capacity = self.0.settings.issuance_max_bytes.or_else(disk_share);
+        let max_records = capacity.map_or(u64::MAX, |capacity| capacity / RECORD_BYTES);
+        issued.saturating_sub(max_records) + 1
+    }
+
+    /// Prunes records that are past retention, and expired records numbered below `first`. Returns
+    /// whether any were pruned. `is_logged` tracks whether early pruning has been logged.
+    async fn prune_records(
+        &self,
+        core: &RaftNode,
+        first: u64,
+        is_logged: &mut bool,
+    ) -> std::io::Result<bool> {
+        let now = self.0.state.borrow().time_seconds();
+        let cutoff = now.saturating_sub_unsigned(self.0.settings.issuance_retention.as_secs());
+        let is_past_retention = |record: &IssuanceRecord| record.not_after < cutoff;
+        let is_prunable = |record: &&IssuanceRecord| {
+            is_past_retention(record) || (record.number < first && record.not_after < now)
+        };
+        let front = read_records(core, 0, 1).await?;
+        let Some(next) = front.iter().find(is_prunable) else {
+            return Ok(false);
+        };
+        if !is_past_retention(next) && !std::mem::replace(is_logged, true) {
+            tracing::warn!(
+                "not enough disk space to retain certificate records for `keepIssuance`; the \
+                 oldest records are removed from the issuance log early. Use a larger disk to \
+                 retain more"
+            );
+        }
+        let oldest = read_records(core, 0, BATCH_SIZE).await?;
+        let deletions = oldest.iter().take_while(is_prunable).map(|record| Row {
+            value: None,
+            ..issuance_row(record)
+        });
+        core.stores.tables.write_deferred(deletions.collect());
+        Ok(true)
+    }
+
+    /// Checks the next batch of `next` and fills a gap from peers. All earlier records that any
+    /// member has are already present. Returns the number to continue from.
+    async fn backfill_records(&self, core: &RaftNode, next: Range<u64>) -> std::io::Result<u64> {
+        if next.is_empty() {
+            return Ok(next.start);
+        }
+        let local = read_records(core, next.start, BATCH_SIZE).await?;
+        let missing = next.start..local.first().map_or(next.end, |record| record.number);
+        if missing.is_empty() {
+            return Ok(next.start + contiguous_len(&local) as u64);
+        }
+        let fetched = self.fetch_records(core, &missing).await;
+        let fetched = fetched.map_err(std::io::Error::other)?;
+        let reached = fetched.last().map_or(missing.end, |last| last.number + 1);
+        if !fetched.is_empty() {
+            tracing::info!(
+                ?missing,
+                reached,
+                "fetched issuance log records from another controller"
+            );
+        }
+        core.stores
+            .tables
+            .write_deferred(fetched.iter().map(issuance_row).collect());
+        Ok(reached)
+    }
+
+    /// Fetches the earliest contiguous run of `missing` that any other member has. Fails if an
+    /// unreachable member might have an earlier record.
+    async fn fetch_records(
+        &self,
+        core: &RaftNode,
+        missing: &Range<u64>,
+    ) -> Result<Vec<IssuanceRecord>, Status> {
+        let others = core.other_members();
+        let requests = others.map(|id| self.fetch_records_from(core, id, missing.start));
+        let first_number =
+            |records: &[IssuanceRecord]| records.first().map_or(u64::MAX, |first| first.number);
+        let (mut records, mut failure) = (Vec::new(), None);
+        for response in join_all(requests).await {
+            match response {
+                Ok(others) if first_number(&others) < first_number(&records) => records = others,
+                Ok(_) => {}
+                Err(status) => failure = Some(status),
+            }
+        }
+        if let Some(status) = failure
+            && first_number(&records) > missing.start
+        {
+            return Err(status);
+        }
+        records.truncate(contiguous_len(&records));
+        records.retain(|record| missing.contains(&record.number));
+        Ok(records)
+    }
+
+    async fn fetch_records_from(
+        &self,
+        core: &RaftNode,
+        node: NodeId,
+        from: u64,
+    ) -> Result<Vec<IssuanceRecord>, Status> {
+        let link = core.link(node);
+        let mut link =
+            link.ok_or_else(|| Status::not_found("the controller is no longer a member"))?;
+        let request = proto::IssuedHereRequest {
+            envelope: Some(link.envelope),
+            from,
+        };
+        let response = with_timeout(RPC_TIMEOUT, link.client.issued_here(request)).await?;
+        let records = response.records.into_iter().map(IssuanceRecord::decode);
+        records
+            .collect::<Result<_, _>>()
+            .map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+/// Reads up to `limit` local records, starting at number `from`.
+async fn read_records(
+    core: &RaftNode,
+    from: u64,
+    limit: usize,
+) -> std::io::Result<Vec<IssuanceRecord>> {
+    let tables = core.stores.tables.clone();
+    run_blocking(move || {
+        let rows = tables.scan(Table::Issuance, &from.to_be_bytes(), limit)?;
+        let records = rows.into_iter().map(|(_, row)| IssuanceRecord::decode(row));
+        Ok(records.collect::<Result<Vec<_>, _>>()?)
+    })
+    .await
+}
+
+pub(crate) async fn read_batch(core: &RaftNode, from: u64) -> std::io::Result<Vec<IssuanceRecord>> {
+    read_records(core, from, BATCH_SIZE).await
+}
+
+/// Encodes records for a peer RPC.
+pub(crate) fn encode_records(records: &[IssuanceRecord]) -> Vec<Bytes> {
+    let encoded = records.iter().map(|record| record.encode_to_vec().into());
+    encoded.collect()
+}
+
+/// Returns the number of consecutively numbered records at the start of `records`.
+fn contiguous_len(records: &[IssuanceRecord]) -> usize {
+    let Some(first) = records.first() else {
+        return 0;
+    };
+    let numbered = records.iter().zip(first.number..);
+    numbered
+        .take_while(|(record, number)| record.number == *number)
+        .count()
+}

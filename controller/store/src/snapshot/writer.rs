@@ -1,0 +1,158 @@
+//! Writing a snapshot file from chunks, or receiving one as raw bytes.
+
+use std::fs::{self, File};
+use std::io::{BufWriter, Write};
+use std::path::{Path, PathBuf};
+
+use aws_lc_rs::digest;
+
+use super::format::{self, MAX_CHUNK_BYTES, SnapshotHeader};
+use super::reader::{SnapshotFile, inspect};
+use crate::StoreError;
+use crate::file_system::{FileSystem, sync_file};
+
+/// A snapshot being written.
+pub struct SnapshotWriter {
+    file: BufWriter<File>,
+    pending: PendingSnapshot,
+    digest: digest::Context,
+    chunks: u64,
+}
+
+/// A snapshot file being received.
+#[derive(Debug)]
+pub struct SnapshotReceiver {
+    file: BufWriter<File>,
+    pending: PendingSnapshot,
+}
+
+/// A snapshot file that is not published yet. Deleted on drop.
+#[derive(Debug)]
+pub struct PendingSnapshot {
+    path: PathBuf,
+    is_published: bool,
+}
+
+impl std::fmt::Debug for SnapshotWriter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SnapshotWriter")
+            .field("path", &self.pending.path)
+            .finish_non_exhaustive()
+    }
+}
+
+impl SnapshotWriter {
+    pub(super) fn create(path: &Path, header: &SnapshotHeader) -> Result<Self, StoreError> {
+        let file = File::create(path).map_err(|e| StoreError::io("create", path, e))?;
+        let mut writer = Self {
+            file: BufWriter::new(file),
+            pending: PendingSnapshot::new(path),
+            digest: digest::Context::new(&digest::SHA256),
+            chunks: 0,
+        };
+        writer.write_hashed(&format::encode(header))?;
+        Ok(writer)
+    }
+
+    /// Writes `data`, split into chunks of the maximum size.
+    pub fn write(&mut self, data: &[u8]) -> Result<(), StoreError> {
+        for chunk in data.chunks(MAX_CHUNK_BYTES) {
+            let mut head = [0; 8];
+            head[..4].copy_from_slice(&(chunk.len() as u32).to_le_bytes());
+            head[4..].copy_from_slice(&checksum(self.chunks, chunk).to_le_bytes());
+            self.write_hashed(&head)?;
+            self.write_hashed(chunk)?;
+            self.chunks += 1;
+        }
+        Ok(())
+    }
+
+    /// Writes the trailer.
+    pub fn finish(mut self) -> Result<PendingSnapshot, StoreError> {
+        self.write_hashed(&0u32.to_le_bytes())?;
+        let chunks = self.chunks;
+        self.write_hashed(&chunks.to_le_bytes())?;
+        let digest = self.digest.clone().finish();
+        self.write_hashed(digest.as_ref())?;
+        finish_file(self.file, &self.pending.path)?;
+        Ok(self.pending)
+    }
+
+    fn write_hashed(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
+        self.digest.update(bytes);
+        self.file
+            .write_all(bytes)
+            .map_err(|e| StoreError::io("write", &self.pending.path, e))
+    }
+}
+
+impl SnapshotReceiver {
+    pub(super) fn create(path: &Path) -> Result<Self, StoreError> {
+        let file = File::create(path).map_err(|e| StoreError::io("create", path, e))?;
+        Ok(Self {
+            file: BufWriter::new(file),
+            pending: PendingSnapshot::new(path),
+        })
+    }
+
+    /// Writes the file's next bytes.
+    pub fn write(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
+        self.file
+            .write_all(bytes)
+            .map_err(|e| StoreError::io("write", &self.pending.path, e))
+    }
+
+    /// Flushes the file after the last bytes.
+    pub fn finish(self) -> Result<PendingSnapshot, StoreError> {
+        finish_file(self.file, &self.pending.path)?;
+        Ok(self.pending)
+    }
+}
+
+impl PendingSnapshot {
+    fn new(path: &Path) -> Self {
+        Self {
+            path: path.to_path_buf(),
+            is_published: false,
+        }
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Reads the file back. Fails if it is incomplete or corrupt.
+    pub fn verify(&self) -> Result<(), StoreError> {
+        inspect(&self.path).map(drop)
+    }
+
+    /// Keeps the file, which has been renamed to its final name.
+    pub(super) fn mark_published(mut self) {
+        self.is_published = true;
+    }
+
+    /// Syncs the file and reads it back.
+    pub(super) fn sync_and_verify(&self, fs: &dyn FileSystem) -> Result<SnapshotFile, StoreError> {
+        let file = File::open(&self.path).map_err(|e| StoreError::io("open", &self.path, e))?;
+        sync_file(fs, &file, &self.path)?;
+        SnapshotFile::open(&self.path)
+    }
+}
+
+impl Drop for PendingSnapshot {
+    fn drop(&mut self) {
+        if !self.is_published
+            && let Err(error) = fs::remove_file(&self.path)
+        {
+            tracing::warn!(path = %self.path.display(), %error, "cannot remove an unfinished snapshot; it will be removed at the next start");
+        }
+    }
+}
+
+fn finish_file(mut file: BufWriter<File>, path: &Path) -> Result<(), StoreError> {
+    file.flush().map_err(|e| StoreError::io("write", path, e))
+}
+
+pub(super) fn checksum(number: u64, data: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(&number.to_le_bytes()), data)
+}

@@ -1,0 +1,464 @@
+//! The registry of connected xDS streams, with each client's identity and ACK/NACK state.
+
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::Waker;
+use std::time::{Duration, Instant};
+
+use futures_util::task::AtomicWaker;
+use xds_api::maille::v1::Proxy;
+use xds_api::redirection::RedirectionFault;
+
+use super::cache::MeshSnapshot;
+use super::interest::{Interest, InterestIndex, SnapshotPosition, StreamId};
+use super::session::Session;
+use controller_capabilities::LimitedClient;
+use controller_core::security::pki;
+use controller_core::security::tls::DrainHandle;
+
+/// A client that has not applied a change after this long is stuck, not just slow.
+const LAG_THRESHOLD: Duration = Duration::from_secs(30);
+
+/// Counts of streams that need an operator's attention.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct UnhealthyStreams {
+    /// The client is taking too long to apply a change.
+    pub lagging: u64,
+    /// The client has rejected (NACKed) an update.
+    pub rejecting: u64,
+    /// The client supports only a lower feature level than the mesh's.
+    pub outdated: u64,
+}
+
+/// The fixed properties of a stream's client.
+#[derive(Debug, Clone)]
+pub(crate) struct ClientInfo {
+    /// `<namespace>/<workload>`.
+    pub(crate) node: String,
+    pub(crate) agent: String,
+    pub(crate) version: String,
+    /// The highest feature level of a native client, and otherwise 0.
+    pub(crate) max_level: u32,
+    pub(crate) spiffe_id: String,
+    /// Unix seconds.
+    pub(crate) certificate_not_after: i64,
+    /// A client opens a new stream when this changes.
+    pub(crate) redirection_fault: Option<RedirectionFault>,
+}
+
+/// The mutable state of a stream.
+#[derive(Debug)]
+struct StreamProgress {
+    /// The last snapshot that the indexes below take into account.
+    position: SnapshotPosition,
+    clean_through: u64,
+    answered_through: u64,
+    refused_through: u64,
+    /// Since when the stream has had an unacknowledged or rejected update without making progress.
+    lagging_since: Option<Instant>,
+    nack: String,
+    resources: u64,
+    resource_bytes: u64,
+    older_level: Option<u32>,
+    /// When the connection was handed data, if it has not polled for more since.
+    sending_since: Option<Instant>,
+    /// When the stream must next be woken, at the latest.
+    wake_at: Instant,
+}
+
+impl StreamProgress {
+    /// Counts the changes up to `position` as acknowledged, if all earlier ones are. None of them
+    /// may affect the client.
+    fn skip_to(&mut self, position: SnapshotPosition) {
+        if position.sequence <= self.position.sequence {
+            return;
+        }
+        for through in [&mut self.clean_through, &mut self.answered_through] {
+            if *through == self.position.mesh_index {
+                *through = position.mesh_index;
+            }
+        }
+        self.position = position;
+    }
+}
+
+#[derive(Debug)]
+struct StreamRecord {
+    id: StreamId,
+    client: ClientInfo,
+    drain: DrainHandle,
+    connected_at: i64,
+    progress: Mutex<StreamProgress>,
+    /// Whether the stream has a pending notification.
+    notified: AtomicBool,
+    waker: AtomicWaker,
+}
+
+impl StreamRecord {
+    /// Wakes the stream to check shared state and its timers.
+    fn notify(&self) {
+        self.notified.store(true, Ordering::Release);
+        self.waker.wake();
+    }
+
+    fn progress(&self) -> MutexGuard<'_, StreamProgress> {
+        self.progress.lock()
+    }
+}
+
+/// All xDS streams of this controller.
+#[derive(Debug)]
+pub(crate) struct ClientRegistry {
+    controller: String,
+    next_id: AtomicU64,
+    records: Mutex<BTreeMap<StreamId, Arc<StreamRecord>>>,
+    /// No other lock may be taken while this one is held.
+    interests: Mutex<InterestIndex>,
+}
+
+impl ClientRegistry {
+    pub(crate) fn new(controller: &str) -> Self {
+        Self {
+            controller: controller.to_owned(),
+            next_id: AtomicU64::new(0),
+            records: Mutex::default(),
+            interests: Mutex::default(),
+        }
+    }
+
+    /// Registers a stream until the returned handle is dropped.
+    pub(crate) fn register(
+        self: &Arc<Self>,
+        client: ClientInfo,
+        drain: DrainHandle,
+    ) -> StreamHandle {
+        let now = Instant::now();
+        let progress = StreamProgress {
+            position: SnapshotPosition::default(),
+            clean_through: 0,
+            answered_through: 0,
+            refused_through: 0,
+            lagging_since: Some(now),
+            nack: String::new(),
+            resources: 0,
+            resource_bytes: 0,
+            older_level: None,
+            sending_since: None,
+            wake_at: now,
+        };
+        let record = Arc::new(StreamRecord {
+            id: self.next_id.fetch_add(1, Ordering::Relaxed),
+            client,
+            drain,
+            connected_at: pki::now(),
+            progress: Mutex::new(progress),
+            // A new stream must check the shared state once.
+            notified: AtomicBool::new(true),
+            waker: AtomicWaker::new(),
+        });
+        self.records().insert(record.id, record.clone());
+        StreamHandle {
+            registry: self.clone(),
+            record,
+            interest: Interest::none(),
+            interest_revision: None,
+        }
+    }
+
+    /// Returns the number of streams.
+    pub(crate) fn len(&self) -> usize {
+        self.records().len()
+    }
+
+    /// Counts the streams that need attention.
+    pub(crate) fn unhealthy(&self) -> UnhealthyStreams {
+        let mut unhealthy = UnhealthyStreams::default();
+        for record in self.records().values() {
+            let progress = record.progress();
+            let is_rejecting = !progress.nack.is_empty();
+            let is_slow = progress
+                .lagging_since
+                .is_some_and(|since| since.elapsed() > LAG_THRESHOLD);
+            unhealthy.lagging += u64::from(is_slow && !is_rejecting);
+            unhealthy.rejecting += u64::from(is_rejecting);
+            unhealthy.outdated += u64::from(progress.older_level.is_some());
+        }
+        unhealthy
+    }
+
+    /// Drains up to `count` streams, oldest first, so that a client that just moved here is not
+    /// moved again. Returns how many were drained.
+    pub(crate) fn shed(&self, count: usize) -> usize {
+        let shed_streams: Vec<Arc<StreamRecord>> =
+            self.records().values().take(count).cloned().collect();
+        for record in &shed_streams {
+            record.drain.start_drain();
+            record.notify();
+        }
+        shed_streams.len()
+    }
+
+    /// Wakes the streams that a snapshot may affect. Call it for each snapshot, after publishing.
+    pub(crate) fn notify_affected(&self, published: &MeshSnapshot) {
+        let (position, change) = (published.position(), published.last_change());
+        let affected = self.interests.lock().publish(position, change);
+        let records = self.records();
+        let affected = Vec::from_iter(affected.iter().filter_map(|id| records.get(id).cloned()));
+        drop(records);
+        affected.iter().for_each(|record| record.notify());
+    }
+
+    pub(crate) fn notify_all(&self) {
+        self.snapshot().iter().for_each(|record| record.notify());
+    }
+
+    /// Wakes the streams whose timers are due. Drains connections that have not read for
+    /// `send_timeout`, and returns their nodes.
+    pub(crate) fn tick(&self, now: Instant, send_timeout: Duration) -> Vec<String> {
+        let mut stuck = Vec::new();
+        for record in self.snapshot() {
+            let mut progress = record.progress();
+            if let Some(since) = progress.sending_since
+                && now > since + send_timeout
+            {
+                progress.sending_since = None;
+                record.drain.start_drain();
+                stuck.push(record.client.node.clone());
+            }
+            // The connection may be draining because of another stream on it.
+            if now >= progress.wake_at || record.drain.is_draining() {
+                record.notify();
+            }
+        }
+        stuck
+    }
+
+    /// Returns the clients of all streams, sorted by node.
+    pub(crate) fn proxies(&self) -> Vec<Proxy> {
+        self.describe(&self.snapshot())
+    }
+
+    /// Returns the clients that cannot enforce every policy, sorted by node.
+    pub(crate) fn limited_proxies(&self) -> Vec<Proxy> {
+        let mut records = self.snapshot();
+        records.retain(|record| {
+            let client = &record.client;
+            LimitedClient::classify(&client.agent, &client.version, client.max_level).is_some()
+        });
+        self.describe(&records)
+    }
+
+    fn describe(&self, records: &[Arc<StreamRecord>]) -> Vec<Proxy> {
+        let mut proxies: Vec<Proxy> = records.iter().map(|record| self.proxy(record)).collect();
+        proxies.sort_by(|a, b| a.node.cmp(&b.node));
+        proxies
+    }
+
+    fn proxy(&self, record: &StreamRecord) -> Proxy {
+        let mut progress = record.progress();
+        if let Some(position) = self.interests.lock().unaffected_through(record.id) {
+            progress.skip_to(position);
+        }
+        let client = &record.client;
+        Proxy {
+            node: client.node.clone(),
+            kind: client.agent.clone(),
+            version: client.version.clone(),
+            spiffe_id: client.spiffe_id.clone(),
+            controller: self.controller.clone(),
+            clean_through: progress.clean_through,
+            behind_seconds: progress
+                .lagging_since
+                .map_or(0, |since| since.elapsed().as_secs()),
+            last_nack: progress.nack.clone(),
+            certificate_not_after: client.certificate_not_after,
+            resources: progress.resources,
+            resource_bytes: progress.resource_bytes,
+            connected_at: record.connected_at,
+            answered_through: progress.answered_through,
+            refused_through: progress.refused_through,
+            older_level: progress.older_level.unwrap_or(0),
+            max_level: client.max_level,
+            // The admin API sets it from the mesh.
+            is_node_proxy: false,
+            redirection_fault: (client.redirection_fault)
+                .map_or("", RedirectionFault::name)
+                .to_owned(),
+        }
+    }
+
+    /// Copies the records, so that iterating does not block streams from opening or closing.
+    fn snapshot(&self) -> Vec<Arc<StreamRecord>> {
+        self.records().values().cloned().collect()
+    }
+
+    fn records(&self) -> MutexGuard<'_, BTreeMap<StreamId, Arc<StreamRecord>>> {
+        self.records.lock()
+    }
+}
+
+/// A stream's entry in the registry. Unregisters it on drop.
+#[derive(Debug)]
+pub(crate) struct StreamHandle {
+    registry: Arc<ClientRegistry>,
+    record: Arc<StreamRecord>,
+    /// The stream's entry in the index, and the session's revision of it.
+    interest: Interest,
+    interest_revision: Option<u64>,
+}
+
+impl StreamHandle {
+    /// `<namespace>/<workload>`.
+    pub(crate) fn node(&self) -> &str {
+        &self.record.client.node
+    }
+
+    /// Returns the client's user agent.
+    pub(crate) fn agent(&self) -> &str {
+        &self.record.client.agent
+    }
+
+    /// Consumes a pending notification, and registers `waker` to be woken by the next.
+    pub(crate) fn take_notified(&self, waker: &Waker) -> bool {
+        self.record.waker.register(waker);
+        self.record.notified.swap(false, Ordering::AcqRel)
+    }
+
+    /// Pauses a session that has nothing to send, until a change affects it or until `wake_at`.
+    pub(crate) fn pause(&mut self, session: &Session, now: Instant, wake_at: Instant) {
+        self.record_progress(session, now, wake_at);
+        let (id, revision) = (self.record.id, Some(session.interest_revision()));
+        if std::mem::replace(&mut self.interest_revision, revision) != revision {
+            let old = std::mem::replace(&mut self.interest, session.interest());
+            self.registry
+                .interests
+                .lock()
+                .update(id, &old, &self.interest);
+        }
+        let is_paused = self
+            .registry
+            .interests
+            .lock()
+            .pause(id, session.examined().sequence);
+        if !is_paused {
+            self.record.notify();
+        }
+    }
+
+    /// Resumes a session, if it is paused. It skips the changes that have not affected it, and must
+    /// then advance to the published snapshot.
+    pub(crate) fn resume(&self, session: &mut Session) {
+        let mut progress = self.record.progress();
+        if let Some(position) = self.registry.interests.lock().resume(self.record.id) {
+            progress.skip_to(position);
+            session.skip_to(position);
+        }
+    }
+
+    fn record_progress(&self, session: &Session, now: Instant, wake_at: Instant) {
+        let (acks, nack) = (session.acks(), session.nack());
+        // Such a client lags, but its indexes advance: it still receives routes and endpoints, and
+        // must not stall the changes that wait for those.
+        let is_frozen = session.lacks_instance();
+        let clean = session.is_idle() && nack.is_none() && !is_frozen;
+        let mut progress = self.record.progress();
+        let progressed = !is_frozen && acks.acked_through() > progress.clean_through;
+        progress.position = session.examined();
+        progress.clean_through = acks.acked_through();
+        progress.answered_through = acks.answered_through();
+        progress.refused_through = acks.nacked_through();
+        progress.lagging_since = match progress.lagging_since {
+            _ if clean => None,
+            Some(since) if !progressed => Some(since),
+            _ => Some(now),
+        };
+        progress.nack = nack.unwrap_or_default();
+        progress.resources = session.resource_count() as u64;
+        progress.older_level = session.older_level();
+        progress.sending_since = None;
+        progress.wake_at = wake_at;
+    }
+
+    /// Records that the connection was handed data to send.
+    pub(crate) fn mark_sending(&self, now: Instant) {
+        let mut progress = self.record.progress();
+        progress.sending_since = Some(now);
+        progress.lagging_since.get_or_insert(now);
+    }
+
+    /// Adds to the count of resource bytes sent.
+    pub(crate) fn record_sent(&self, bytes: u64) {
+        self.record.progress().resource_bytes += bytes;
+    }
+}
+
+impl Drop for StreamHandle {
+    fn drop(&mut self) {
+        let id = self.record.id;
+        self.registry.records().remove(&id);
+        let mut interests = self.registry.interests.lock();
+        interests.update(id, &self.interest, &Interest::none());
+        interests.resume(id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::task::noop_waker_ref;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+
+    const SEND_TIMEOUT: Duration = Duration::from_secs(60);
+
+    fn register(registry: &Arc<ClientRegistry>) -> (StreamHandle, DrainHandle) {
+        let drain = DrainHandle::new(&CancellationToken::new());
+        let client = ClientInfo {
+            node: "shop/web-1".to_owned(),
+            agent: String::new(),
+            version: String::new(),
+            max_level: 0,
+            spiffe_id: String::new(),
+            certificate_not_after: 0,
+            redirection_fault: None,
+        };
+        (registry.register(client, drain.clone()), drain)
+    }
+
+    #[test]
+    fn stream_is_notified_initially_and_notifications_coalesce() {
+        let registry = Arc::new(ClientRegistry::new("c1"));
+        let (handle, drain) = register(&registry);
+        let take_notified = || handle.take_notified(noop_waker_ref());
+        assert!(take_notified());
+        assert!(!take_notified());
+        registry.notify_all();
+        registry.notify_all();
+        assert!(take_notified());
+        assert!(!take_notified());
+        registry.tick(Instant::now(), SEND_TIMEOUT);
+        assert!(take_notified(), "its timer is due");
+        assert_eq!(registry.shed(1), 1);
+        assert!(take_notified() && drain.is_draining());
+    }
+
+    #[test]
+    fn connection_that_stops_reading_is_drained_once() {
+        let registry = Arc::new(ClientRegistry::new("c1"));
+        let (handle, drain) = register(&registry);
+        let now = Instant::now();
+        let tick = |after: Duration| registry.tick(now + after, SEND_TIMEOUT);
+        assert!(
+            tick(SEND_TIMEOUT * 2).is_empty(),
+            "nothing has been sent yet"
+        );
+        handle.mark_sending(now);
+        assert!(tick(SEND_TIMEOUT).is_empty());
+        assert!(!drain.is_draining());
+        assert_eq!(tick(SEND_TIMEOUT * 2), ["shop/web-1"]);
+        assert!(drain.is_draining());
+        assert!(tick(SEND_TIMEOUT * 3).is_empty());
+    }
+}

@@ -1,0 +1,190 @@
+//! The index from resources to the streams that depend on them, so that a change wakes only those.
+//! Otherwise every replaced pod would wake every stream. Pure.
+//!
+//! A stream *pauses* when it has nothing to send. Until a change affects it, it is up to date with
+//! every later snapshot, and skips those changes when it resumes.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use xds_api::type_url::TypeUrl;
+
+use super::cache::with_prefix;
+use super::invalidation::{Invalidation, InvalidationKey, NamePattern};
+use super::names::ListenerName;
+use super::scope::Dialect;
+use super::translate::ResourceRef;
+use controller_model::Name;
+
+/// A stream with more resources is woken by every change, because indexing each new subscription
+/// would cost more than that.
+const MAX_INDEXED_RESOURCES: usize = 2_048;
+
+pub(super) type StreamId = u64;
+
+/// A published snapshot.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct SnapshotPosition {
+    pub(super) sequence: u64,
+    pub(super) mesh_index: u64,
+}
+
+/// The changes that a stream must examine.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Interest {
+    Everything,
+    /// The changes to these resources, which are sorted.
+    Resources(Vec<ResourceRef>),
+}
+
+impl Interest {
+    /// Returns the interest of a workload's client whose subscriptions reach `resources`.
+    pub(super) fn new(
+        dialect: Dialect,
+        workload: &Name,
+        resources: impl Iterator<Item = ResourceRef>,
+    ) -> Self {
+        // Any new Service extends Envoy's wildcard subscriptions.
+        if dialect == Dialect::Envoy {
+            return Self::Everything;
+        }
+        let resources = [workload_resource(workload)].into_iter().chain(resources);
+        let mut resources: Vec<ResourceRef> = resources.take(MAX_INDEXED_RESOURCES + 1).collect();
+        if resources.len() > MAX_INDEXED_RESOURCES {
+            return Self::Everything;
+        }
+        resources.sort();
+        resources.dedup();
+        resources.shrink_to_fit();
+        Self::Resources(resources)
+    }
+
+    pub(super) const fn none() -> Self {
+        Self::Resources(Vec::new())
+    }
+
+    fn resources(&self) -> &[ResourceRef] {
+        match self {
+            Self::Everything => &[],
+            Self::Resources(resources) => resources,
+        }
+    }
+
+    fn difference<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a ResourceRef> {
+        let is_missing =
+            |resource: &&ResourceRef| other.resources().binary_search(resource).is_err();
+        self.resources().iter().filter(is_missing)
+    }
+}
+
+/// Returns the resource that stands for all of a workload, including its locality.
+fn workload_resource(workload: &Name) -> ResourceRef {
+    (
+        TypeUrl::Listener,
+        ListenerName::Inbound(workload.clone()).resource(),
+    )
+}
+
+/// The interests of all streams of a controller.
+#[derive(Debug, Default)]
+pub(super) struct InterestIndex {
+    latest: SnapshotPosition,
+    by_resource: [BTreeMap<Arc<str>, BTreeSet<StreamId>>; TypeUrl::ALL.len()],
+    in_everything: BTreeSet<StreamId>,
+    /// Each paused stream, and the last snapshot before a change affected it, if one has.
+    paused: HashMap<StreamId, Option<SnapshotPosition>>,
+}
+
+impl InterestIndex {
+    /// Replaces a stream's interest.
+    pub(super) fn update(&mut self, stream: StreamId, old: &Interest, new: &Interest) {
+        for (kind, name) in old.difference(new) {
+            let table = &mut self.by_resource[kind.index()];
+            if let Some(streams) = table.get_mut(name) {
+                streams.remove(&stream);
+                if streams.is_empty() {
+                    table.remove(name);
+                }
+            }
+        }
+        for (kind, name) in new.difference(old) {
+            let streams = self.by_resource[kind.index()].entry(name.clone());
+            streams.or_default().insert(stream);
+        }
+        if *new == Interest::Everything {
+            self.in_everything.insert(stream);
+        } else {
+            self.in_everything.remove(&stream);
+        }
+    }
+
+    /// Pauses a stream that has examined the changes up to `sequence`. Returns `false` if there are
+    /// later ones, which it must examine first.
+    pub(super) fn pause(&mut self, stream: StreamId, sequence: u64) -> bool {
+        let is_current = sequence >= self.latest.sequence;
+        if is_current {
+            self.paused.insert(stream, None);
+        }
+        is_current
+    }
+
+    /// Returns the last snapshot up to which no change has affected a paused stream.
+    pub(super) fn unaffected_through(&self, stream: StreamId) -> Option<SnapshotPosition> {
+        Some(self.paused.get(&stream)?.unwrap_or(self.latest))
+    }
+
+    /// Resumes a stream. Returns the same as [`Self::unaffected_through`].
+    pub(super) fn resume(&mut self, stream: StreamId) -> Option<SnapshotPosition> {
+        Some(self.paused.remove(&stream)?.unwrap_or(self.latest))
+    }
+
+    /// Records the next snapshot, and returns the paused streams that its change wakes.
+    pub(super) fn publish(
+        &mut self,
+        position: SnapshotPosition,
+        change: &Invalidation,
+    ) -> Vec<StreamId> {
+        let previous = std::mem::replace(&mut self.latest, position);
+        let mut affected = match change {
+            Invalidation::All => self.paused.keys().copied().collect(),
+            Invalidation::Keys(keys) => self.interested_in(keys),
+        };
+        affected.retain(|stream| {
+            let unaffected = self.paused.get_mut(stream).filter(|it| it.is_none());
+            unaffected.map(|it| *it = Some(previous)).is_some()
+        });
+        affected
+    }
+
+    fn interested_in(&self, keys: &BTreeSet<InvalidationKey>) -> Vec<StreamId> {
+        let mut found: Vec<StreamId> = self.in_everything.iter().copied().collect();
+        for (kind, pattern) in keys.iter().flat_map(patterns) {
+            let table = &self.by_resource[kind.index()];
+            match &pattern {
+                NamePattern::Exact(name) => found.extend(table.get(&**name).into_iter().flatten()),
+                NamePattern::Prefix(prefix) => {
+                    found.extend(with_prefix(table, prefix).flat_map(|(_, streams)| streams));
+                }
+            }
+        }
+        found
+    }
+}
+
+/// Returns the patterns of a key in all indexed dialects.
+fn patterns(key: &InvalidationKey) -> Vec<(TypeUrl, NamePattern)> {
+    if let InvalidationKey::Workload(workload) = key {
+        let (kind, name) = workload_resource(workload);
+        return vec![(kind, NamePattern::Exact(name.to_string()))];
+    }
+    let mut patterns = key.names(Dialect::Native);
+    for pattern in key.names(Dialect::Grpc) {
+        if !patterns.contains(&pattern) {
+            patterns.push(pattern);
+        }
+    }
+    patterns
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,633 @@
+//! Cache invalidation: maps a mesh change to the resources that it may affect. Invalidating too
+//! much is harmless, because versions are content hashes. Invalidating too little is a bug.
+
+mod gateways;
+mod peering;
+mod rate_limits;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+
+use xds_api::type_url::TypeUrl;
+
+use super::names::{self, GatewayResource, ListenerName};
+use super::scope::Dialect;
+use super::translate::envoy_filters_in_use;
+use controller_model::policies::egress::external_name;
+use controller_model::policies::policy_attachment::target_key;
+use controller_model::references::upstream_service;
+use controller_model::{Instance, Kind, Mesh, MeshChange, Name, ObjectKey, Rollout, in_namespace};
+
+/// A group of resources that are built from the same inputs.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum InvalidationKey {
+    /// A service's clusters, its `host/…` listener and its named listeners.
+    Service(Name),
+    /// The listeners at a virtual address.
+    Address(IpAddr),
+    /// The resources addressed by the IP of a pod in this namespace.
+    Pod(String, IpAddr),
+    /// A service's routes.
+    Routes(Name),
+    /// A service's endpoints.
+    Endpoints(Name),
+    /// A workload's `in/…` listener, and its Envoy- or gRPC-specific resources.
+    Workload(Name),
+    /// A Gateway's listener.
+    Gateway(Name),
+    /// All shards of a Gateway's routes.
+    GatewayRoutes(Name),
+    /// One shard of a Gateway's routes.
+    GatewayShard(Name, u8),
+    /// The trust roots.
+    TrustRoots,
+}
+
+/// Matches resource names of one type.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum NamePattern {
+    Exact(String),
+    Prefix(String),
+}
+
+impl InvalidationKey {
+    /// Returns the patterns of this key's resources in a dialect, by type.
+    pub(crate) fn names(&self, dialect: Dialect) -> Vec<(TypeUrl, NamePattern)> {
+        use TypeUrl::{Cluster, Endpoints, Extension, Listener, Route, Secret};
+        let prefix = |kind, prefix: String| (kind, NamePattern::Prefix(prefix));
+        let exact = |kind, name: Arc<str>| (kind, NamePattern::Exact(name.to_string()));
+        match self {
+            Self::Service(service) => vec![
+                prefix(Cluster, names::service_prefix(service)),
+                exact(Listener, ListenerName::Host(service.clone()).resource()),
+                prefix(Listener, names::port_prefix(service)),
+                prefix(Listener, names::target_prefix(service)),
+            ],
+            Self::Address(address) => vec![prefix(Listener, names::address_prefix(*address))],
+            Self::Pod(namespace, address) => vec![
+                prefix(Listener, names::address_prefix(*address)),
+                prefix(Route, names::pod_prefix(namespace, *address)),
+                prefix(Cluster, names::pod_prefix(namespace, *address)),
+                prefix(Endpoints, names::pod_prefix(namespace, *address)),
+            ],
+            Self::Routes(service) => vec![
+                prefix(Route, names::service_prefix(service)),
+                prefix(Extension, names::split_prefix(service)),
+            ],
+            Self::Endpoints(service) => {
+                let peers = match dialect {
+                    // For gRPC, a service's expected peer identities are in its clusters.
+                    Dialect::Grpc => prefix(Cluster, names::service_prefix(service)),
+                    _ => exact(Secret, names::peers_secret(service)),
+                };
+                vec![prefix(Endpoints, names::service_prefix(service)), peers]
+            }
+            Self::Workload(name) => vec![
+                exact(Listener, ListenerName::Inbound(name.clone()).resource()),
+                exact(Listener, ListenerName::Outbound(name.clone()).resource()),
+                prefix(Listener, format!("up/{name}/")),
+                prefix(Listener, format!("serve/{name}/")),
+                prefix(Cluster, format!("app/{name}:")),
+                prefix(Extension, format!("authz/{name}:")),
+                prefix(Extension, format!("limit/{name}:")),
+                prefix(Secret, format!("callers/{name}:")),
+            ],
+            Self::Gateway(name) => vec![exact(Listener, GatewayResource::listener(name))],
+            Self::GatewayRoutes(name) => vec![prefix(Route, GatewayResource::shard_prefix(name))],
+            Self::GatewayShard(name, shard) => {
+                vec![exact(Route, GatewayResource::shard(name, *shard))]
+            }
+            Self::TrustRoots => vec![
+                prefix(Secret, names::roots_secret("").to_string()),
+                prefix(Secret, "peers/".to_owned()),
+                prefix(Secret, "callers/".to_owned()),
+            ],
+        }
+    }
+}
+
+type Keys = BTreeSet<InvalidationKey>;
+
+/// The resources that a change may affect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Invalidation {
+    /// All resources.
+    All,
+    /// Only the resources under these keys.
+    Keys(BTreeSet<InvalidationKey>),
+}
+
+impl Invalidation {
+    fn merge(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Keys(mut keys), Self::Keys(more)) => {
+                keys.extend(more);
+                Self::Keys(keys)
+            }
+            _ => Self::All,
+        }
+    }
+
+    /// Returns whether Envoy's wildcard set may have changed. It covers service addresses
+    /// and the pod addresses of headless services. `mesh` is the newer mesh.
+    pub(crate) fn affects_wildcard(&self, mesh: &Mesh) -> bool {
+        let Self::Keys(keys) = self else {
+            return true;
+        };
+        let is_headless = |service: &Name| {
+            [mesh, rollout_mesh(mesh)].iter().any(|mesh| {
+                let entry = mesh.services().get(service);
+                entry.is_some_and(|entry| mesh.is_headless(&service.namespace, &entry.object.spec))
+            })
+        };
+        keys.iter().any(|key| match key {
+            InvalidationKey::Service(_) | InvalidationKey::Address(_) => true,
+            InvalidationKey::Endpoints(service) => is_headless(service),
+            InvalidationKey::Pod(..)
+            | InvalidationKey::Routes(_)
+            | InvalidationKey::Workload(_)
+            | InvalidationKey::Gateway(_)
+            | InvalidationKey::GatewayRoutes(_)
+            | InvalidationKey::GatewayShard(..)
+            | InvalidationKey::TrustRoots => false,
+        })
+    }
+}
+
+type PatternsByType = Vec<(TypeUrl, NamePattern)>;
+
+/// One change's invalidation, with name patterns that are computed once and shared by all streams.
+#[derive(Debug)]
+pub(crate) struct ChangeSet {
+    invalidation: Invalidation,
+    names: [OnceLock<AffectedIndex>; Dialect::ALL.len()],
+}
+
+/// A change's patterns for one dialect, split by audience.
+#[derive(Debug, Default)]
+struct AffectedIndex {
+    shared: PatternsByType,
+    /// The affected workloads. Only one client receives a workload's resources, so it computes
+    /// those patterns itself.
+    workloads: BTreeSet<Name>,
+}
+
+/// The patterns of a change that may affect one client.
+#[derive(Debug)]
+pub(crate) struct AffectedNames<'a> {
+    shared: &'a [(TypeUrl, NamePattern)],
+    workload: PatternsByType,
+}
+
+impl AffectedNames<'_> {
+    /// Returns whether the change affects the client's own workload.
+    pub(crate) fn includes_workload(&self) -> bool {
+        !self.workload.is_empty()
+    }
+
+    /// Iterates over all patterns, with their types.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &(TypeUrl, NamePattern)> {
+        self.shared.iter().chain(&self.workload)
+    }
+}
+
+impl ChangeSet {
+    pub(crate) fn new(invalidation: Invalidation) -> Self {
+        Self {
+            invalidation,
+            names: Default::default(),
+        }
+    }
+
+    pub(crate) fn invalidation(&self) -> &Invalidation {
+        &self.invalidation
+    }
+
+    /// Returns the number of keys, as a measure of memory use.
+    pub(crate) fn key_count(&self) -> usize {
+        match &self.invalidation {
+            Invalidation::All => 0,
+            Invalidation::Keys(keys) => keys.len(),
+        }
+    }
+
+    /// Returns the patterns that may affect `workload`'s client, or `None` if everything may.
+    pub(crate) fn affected_names(
+        &self,
+        dialect: Dialect,
+        workload: &Name,
+    ) -> Option<AffectedNames<'_>> {
+        let Invalidation::Keys(keys) = &self.invalidation else {
+            return None;
+        };
+        let index = self.names[dialect as usize].get_or_init(|| {
+            let mut index = AffectedIndex::default();
+            for key in keys {
+                match key {
+                    InvalidationKey::Workload(owner) => drop(index.workloads.insert(owner.clone())),
+                    _ => index.shared.extend(key.names(dialect)),
+                }
+            }
+            index
+        });
+        let affected = index.workloads.get(workload);
+        let names = affected.map(|name| InvalidationKey::Workload(name.clone()).names(dialect));
+        Some(AffectedNames {
+            shared: &index.shared,
+            workload: names.unwrap_or_default(),
+        })
+    }
+}
+
+/// Returns the resources that may differ between two meshes for any client, including one that
+/// moves into or out of a rollout.
+pub fn invalidate(older: &Mesh, newer: &Mesh) -> Invalidation {
+    let mut result = diff_keys(older, newer);
+    let (before, after) = (older.rollout(), newer.rollout());
+    if before.is_some() || after.is_some() {
+        result = result.merge(diff_keys(rollout_mesh(older), rollout_mesh(newer)));
+    }
+    let stage = |rollout: &Rollout| (rollout.id(), rollout.max_bucket());
+    if before.map(stage) != after.map(stage) {
+        result = result.merge(diff_keys(older, rollout_mesh(older)));
+        result = result.merge(diff_keys(newer, rollout_mesh(newer)));
+    }
+    result
+}
+
+fn rollout_mesh(mesh: &Mesh) -> &Mesh {
+    mesh.rollout().map_or(mesh, Rollout::mesh)
+}
+
+fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
+    let mut keys = BTreeSet::new();
+    // Collect the services first, because each search for references scans the whole mesh.
+    let mut routed = BTreeSet::new();
+    // Likewise, many policies may affect the workloads of one namespace.
+    let mut namespaces = BTreeSet::new();
+    let meshes = [older, newer];
+    let changes = older.diff(newer);
+    gateways::add_changes(&meshes, &changes, &mut keys);
+    let mut changed = peering::add_changes(&meshes, &changes, &mut keys);
+    namespaces.extend(changed_extensions(&meshes, &changes));
+    for change in changes {
+        match change {
+            MeshChange::Incarnation | MeshChange::Level | MeshChange::TrustDomain => {
+                return Invalidation::All;
+            }
+            // Revocations appear in all trust bundles, in every Envoy's rules, and in endpoints.
+            MeshChange::Revocations => return Invalidation::All,
+            MeshChange::Links if peering::links_differ(&meshes) => return Invalidation::All,
+            MeshChange::Links | MeshChange::Import(_) => {}
+            MeshChange::Roots => {
+                keys.insert(InvalidationKey::TrustRoots);
+            }
+            MeshChange::Object(key) => match key.kind() {
+                // These are rare, and may affect every workload.
+                Kind::MeshSettings
+                | Kind::ExternalService
+                | Kind::BackendTlsPolicy
+                | Kind::Peering => {
+                    return Invalidation::All;
+                }
+                Kind::Secret | Kind::ConfigMap
+                    if meshes.iter().any(|it| is_for_origination(it, &key)) =>
+                {
+                    return Invalidation::All;
+                }
+                Kind::Service => drop(changed.insert(key.name)),
+                Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute => {
+                    routed.extend(meshes.iter().flat_map(|mesh| mesh.services_routed_by(&key)));
+                    if meshes.iter().any(|mesh| is_guarded_by_sidecars(mesh, &key)) {
+                        namespaces.insert(key.name.namespace);
+                    }
+                }
+                Kind::Workload => add_workload(&meshes, &key.name, &mut keys),
+                Kind::AuthorizationPolicy
+                | Kind::JwtPolicy
+                | Kind::ExternalAuthPolicy
+                | Kind::BasicAuthPolicy => {
+                    namespaces.insert(key.name.namespace);
+                }
+                Kind::TrafficPolicy => add_traffic_policy(&meshes, &key.name, &mut keys),
+                Kind::FaultPolicy => add_client_policy(&meshes, &key, &mut keys),
+                // `rate_limits::add_workloads` compares these, because they depend on replicas too.
+                Kind::RateLimitPolicy => {}
+                Kind::ReferenceGrant => {
+                    namespaces.extend(meshes.iter().flat_map(|it| authorizer_users(it, &key.name)));
+                }
+                // `peering::add_changes` handles these.
+                Kind::ServiceExport | Kind::ServiceImport => {}
+                // Only gateways use these.
+                Kind::Gateway
+                | Kind::HttpPolicy
+                | Kind::ListenerSet
+                | Kind::GatewayClass
+                | Kind::GatewayParameters
+                | Kind::Secret
+                | Kind::ConfigMap
+                | Kind::Namespace => {}
+            },
+            MeshChange::Instance(name) => add_workload(&meshes, &name, &mut keys),
+            MeshChange::Handover(name) => {
+                let versions = meshes.map(|mesh| mesh.handovers().get(&name));
+                for handover in versions.iter().flatten() {
+                    for port in &handover.withheld {
+                        add_workload(&meshes, &handover.workload(port), &mut keys);
+                    }
+                }
+                let [before, after] =
+                    versions.map(|it| it.map(|it| (&it.assignments, it.is_written)));
+                if before != after {
+                    namespaces.insert(name.namespace);
+                }
+            }
+            MeshChange::Vip(service) => add_service_addresses(&meshes, &service, &mut keys),
+        }
+    }
+    for namespace in &namespaces {
+        add_namespace_workloads(&meshes, namespace, &mut keys);
+    }
+    add_services(&meshes, changed, routed, &mut keys);
+    rate_limits::add_workloads(&meshes, &mut keys);
+    peering::add_import_endpoints(&meshes, &mut keys);
+    // Envoy's egress listeners and routes combine the routes of several external services.
+    let is_external = |key: &InvalidationKey| match key {
+        InvalidationKey::Routes(service) => external_name(service).is_some(),
+        _ => false,
+    };
+    if keys.iter().any(is_external) {
+        return Invalidation::All;
+    }
+    Invalidation::Keys(keys)
+}
+
+/// Returns the namespaces in which a change may extend a policy to other backends, or end that.
+fn changed_extensions(meshes: &[&Mesh; 2], changes: &[MeshChange]) -> BTreeSet<String> {
+    let inputs = changes.iter().filter_map(|change| match change {
+        MeshChange::Object(key)
+            if key.kind().is_route() || matches!(key.kind(), Kind::Service | Kind::ListenerSet) =>
+        {
+            Some(key.name.namespace.clone())
+        }
+        _ => None,
+    });
+    let mut namespaces: BTreeSet<String> = inputs.collect();
+    namespaces.retain(|namespace| {
+        let mut policies = meshes.iter().flat_map(|it| it.server_policies(namespace));
+        policies.any(|policy| policy.is_extended())
+    });
+    namespaces
+}
+
+/// Returns whether a Secret or a ConfigMap has credentials for an external service.
+fn is_for_origination(mesh: &Mesh, key: &ObjectKey) -> bool {
+    let name = &key.name;
+    let mut policies =
+        in_namespace(mesh.backend_tls_policies(), &name.namespace).map(|(_, it)| &it.object);
+    if key.kind() == Kind::ConfigMap {
+        let mut references = policies.flat_map(|it| &it.spec.validation.ca_certificate_refs);
+        return references.any(|reference| reference.name == name.name);
+    }
+    mesh.trace_headers_secret().as_ref() == Some(name)
+        || policies.any(|it| it.client_secret().as_ref() == Some(name))
+}
+
+/// Returns the namespaces of the policies whose authorizer is in the namespace of `grant`.
+fn authorizer_users(mesh: &Mesh, grant: &Name) -> Vec<String> {
+    let policies = mesh.external_auth_policies().iter();
+    let users = policies.filter(|(_, entry)| {
+        let mut backends = entry.object.spec.backend_ref.iter();
+        backends.any(|it| it.namespace.as_ref() == Some(&grant.namespace))
+    });
+    users.map(|(name, _)| name.namespace.clone()).collect()
+}
+
+/// Returns whether the sidecars of a route's backends have deny rules for its requests.
+fn is_guarded_by_sidecars(mesh: &Mesh, route: &ObjectKey) -> bool {
+    let namespace = route.name.namespace.as_str();
+    let jwt = in_namespace(mesh.jwt_policies(), namespace)
+        .filter_map(|(name, entry)| Some((name, entry.object.spec.target_ref.as_ref()?)));
+    let authorization = in_namespace(mesh.authorization_policies(), namespace)
+        .filter_map(|(name, entry)| Some((name, entry.object.spec.target_ref.as_ref()?)));
+    let external = in_namespace(mesh.external_auth_policies(), namespace)
+        .filter_map(|(name, entry)| Some((name, entry.object.spec.target_ref.as_ref()?)));
+    let basic = in_namespace(mesh.basic_auth_policies(), namespace)
+        .map(|(name, entry)| (name, &entry.object.spec.target_ref));
+    let mut targets = jwt.chain(authorization).chain(external).chain(basic);
+    mesh.has_service_parent(route)
+        && targets.any(|(name, target)| target_key(name, target) == *route)
+}
+
+fn add_traffic_policy(meshes: &[&Mesh; 2], name: &Name, keys: &mut Keys) {
+    for policy in meshes
+        .iter()
+        .filter_map(|it| it.traffic_policies().get(name))
+    {
+        let target = &policy.object.spec.target_ref;
+        let target = target.kind.service(&name.namespace, &target.name);
+        keys.extend([
+            InvalidationKey::Service(target.clone()),
+            InvalidationKey::Routes(target.clone()),
+            // Locality priorities depend on the load-balancing policy.
+            InvalidationKey::Endpoints(target.clone()),
+        ]);
+        add_headless_pods(meshes, &target, keys);
+    }
+}
+
+/// Adds the routes and listeners of the Services that an attached policy targets.
+fn add_client_policy(meshes: &[&Mesh; 2], key: &ObjectKey, keys: &mut Keys) {
+    let targeted = meshes.iter().flat_map(|it| it.services_targeted_by(key));
+    let services: BTreeSet<Name> = targeted.collect();
+    // The listeners of Envoy and gRPC have a policy's filter only where they need it.
+    add_listeners(meshes, &services, keys);
+    keys.extend(services.into_iter().map(InvalidationKey::Routes));
+}
+
+/// Adds keys for `changed` services: their own resources, the routes that target them, and their
+/// backends if the ports changed. Also adds what the routes of `routed` services affect.
+fn add_services(
+    meshes: &[&Mesh; 2],
+    changed: BTreeSet<Name>,
+    mut routed: BTreeSet<Name>,
+    keys: &mut Keys,
+) {
+    for name in &changed {
+        add_headless_pods(meshes, name, keys);
+        add_backends(meshes, name, keys);
+        keys.extend([
+            InvalidationKey::Routes(name.clone()),
+            InvalidationKey::Endpoints(name.clone()),
+        ]);
+    }
+    if !changed.is_empty() {
+        for mesh in meshes {
+            let routes = mesh.routes();
+            let routes = routes.filter(|route| sends_to(mesh, route, &changed));
+            routed.extend(routes.flat_map(|route| mesh.services_routed_by(&route)));
+        }
+    }
+    // A TCPRoute or TLSRoute makes ports opaque for the workloads in its namespace.
+    let namespaces: BTreeSet<&str> = changed
+        .union(&routed)
+        .filter(|service| meshes.iter().any(|mesh| mesh.has_l4_routes(service)))
+        .map(|service| service.namespace.as_str())
+        .collect();
+    for namespace in namespaces {
+        add_namespace_workloads(meshes, namespace, keys);
+    }
+    let mut listening = changed;
+    // Envoy listeners include HTTP filters and L4 route filters only where a route needs them.
+    let have_filters = |service: &&Name| {
+        let [before, after] = meshes.map(|mesh| envoy_filters_in_use(mesh, service));
+        before != after || meshes.iter().any(|mesh| mesh.has_l4_routes(service))
+    };
+    listening.extend(routed.iter().filter(have_filters).cloned());
+    add_listeners(meshes, &listening, keys);
+    keys.extend(routed.into_iter().map(InvalidationKey::Routes));
+}
+
+/// Adds the services' listeners, including explicit upstream listeners.
+fn add_listeners(meshes: &[&Mesh; 2], services: &BTreeSet<Name>, keys: &mut Keys) {
+    if services.is_empty() {
+        return;
+    }
+    for service in services {
+        add_service_addresses(meshes, service, keys);
+    }
+    for mesh in meshes {
+        let callers = mesh.workloads().iter().filter(|(name, entry)| {
+            let mut upstreams = entry.object.spec.upstreams.iter();
+            upstreams.any(|upstream| services.contains(&upstream_service(name, upstream)))
+        });
+        keys.extend(callers.map(|(name, _)| InvalidationKey::Workload(name.clone())));
+    }
+}
+
+fn add_service_addresses(meshes: &[&Mesh; 2], service: &Name, keys: &mut Keys) {
+    keys.insert(InvalidationKey::Service(service.clone()));
+    for mesh in meshes {
+        let addresses = mesh.addresses_of(service).into_iter();
+        let addresses = addresses.chain(mesh.exposed_ips(service));
+        keys.extend(addresses.map(InvalidationKey::Address));
+    }
+}
+
+/// Adds the pods of a headless service, which are addressed by IP but configured by the service.
+fn add_headless_pods(meshes: &[&Mesh; 2], service: &Name, keys: &mut Keys) {
+    for mesh in meshes {
+        let pods = mesh.headless_pods(service);
+        pods.iter()
+            .for_each(|pod| add_pod_addresses(mesh, pod, keys));
+    }
+}
+
+/// Adds a pod's addresses, and all other pods with those addresses, since ownership may have moved.
+fn add_pod_addresses(mesh: &Mesh, name: &Name, keys: &mut Keys) {
+    let pod = mesh.instance(name).filter(|pod| pod.source.is_some());
+    for address in pod.into_iter().flat_map(Instance::ip_addresses) {
+        for pod in mesh.pods_at(&address) {
+            keys.insert(InvalidationKey::Pod(pod.namespace.clone(), address));
+            // A pod decides how an EndpointSlice endpoint at its address is called, and that
+            // endpoint's Service can declare the protocol of the pod's port.
+            if pod != name {
+                add_endpoints(mesh, pod, keys);
+                keys.insert(InvalidationKey::Workload(pod.clone()));
+            }
+        }
+    }
+}
+
+/// Adds the endpoints of every Service that selects a workload, or lists it in an EndpointSlice.
+fn add_endpoints(mesh: &Mesh, name: &Name, keys: &mut Keys) {
+    let selecting = mesh.services_selecting(&name.namespace, &mesh.merged_labels(name));
+    let listing = mesh.instance(name).and_then(Instance::slice_service);
+    let services = selecting.into_iter().cloned().chain(listing);
+    keys.extend(services.map(InvalidationKey::Endpoints));
+}
+
+fn sends_to(mesh: &Mesh, route: &ObjectKey, services: &BTreeSet<Name>) -> bool {
+    let backends = mesh.backends_of(route);
+    backends
+        .into_iter()
+        .any(|(_, _, backend)| services.contains(&backend.service(&route.name)))
+}
+
+/// Adds a service's backend workloads, which receive its port declarations and its policies.
+fn add_backends(meshes: &[&Mesh; 2], service: &Name, keys: &mut Keys) {
+    let declared = meshes.map(|mesh| {
+        let spec = &mesh.services().get(service)?.object.spec;
+        Some((&spec.selector, &spec.ports))
+    });
+    if declared[0] == declared[1] {
+        return;
+    }
+    for (mesh, declared) in meshes.iter().zip(declared) {
+        let backends = declared.map(|(selector, _)| mesh.select(&service.namespace, selector));
+        let backends = backends.into_iter().flatten();
+        let backends = backends.chain(mesh.pods_in_slices(service));
+        keys.extend(backends.map(InvalidationKey::Workload));
+    }
+}
+
+/// Adds a workload's own resources, and the endpoints of services that select or selected it.
+fn add_workload(meshes: &[&Mesh; 2], name: &Name, keys: &mut Keys) {
+    keys.insert(InvalidationKey::Workload(name.clone()));
+    for mesh in meshes {
+        add_endpoints(mesh, name, keys);
+        add_pod_addresses(mesh, name, keys);
+    }
+    // A node's ports exist only while the node has at least one pod.
+    let entries = meshes.iter().filter_map(|mesh| mesh.instances().get(name));
+    let nodes = entries.flat_map(|entry| entry.instance.node_ips());
+    let changed = nodes.filter(|ip| meshes[0].is_node(ip) != meshes[1].is_node(ip));
+    keys.extend(changed.map(InvalidationKey::Address));
+}
+
+fn add_namespace_workloads(meshes: &[&Mesh; 2], namespace: &str, keys: &mut Keys) {
+    for mesh in meshes {
+        let workloads = in_namespace(mesh.workloads(), namespace).map(|(name, _)| name);
+        let instances = in_namespace(mesh.instances(), namespace).map(|(name, _)| name);
+        let names = workloads.chain(instances).cloned();
+        keys.extend(names.map(InvalidationKey::Workload));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_port_that_is_no_longer_withheld_invalidates_its_endpoints() {
+        use controller_model::policies::handover::{Assignment, Handover, WorkloadPort};
+        use controller_model::testing::{TestLog, instance, service};
+        use controller_model::{Command, Name};
+
+        let mut log = TestLog::new();
+        log.set_level(xds_api::node::LEVEL);
+        log.run(Command::Register(instance("web", 1)))
+            .into_result()
+            .unwrap();
+        log.put(&service("web")).into_result().unwrap();
+        let port = WorkloadPort {
+            workload: "web".to_owned(),
+            port: 8080,
+        };
+        let [before, after] = [vec![port], Vec::new()].map(|withheld| {
+            log.run(Command::UpdateHandover(Handover {
+                name: Name::new("default", "1"),
+                assignments: vec![Assignment::default()],
+                withheld,
+                ..Handover::default()
+            }));
+            log.state.clone()
+        });
+        let Invalidation::Keys(keys) = invalidate(before.mesh(), after.mesh()) else {
+            panic!("everything is invalidated");
+        };
+        assert!(keys.contains(&InvalidationKey::Endpoints(Name::new("default", "web"))));
+    }
+}

@@ -1,0 +1,41 @@
+//! The xDS server: delta ADS for native proxies, and all other protocol variants.
+//!
+//! `translate` turns the mesh into resources, and `cache` shares them. `session` is one stream's
+//! state, `server` its IO, and `clients` the registry of all streams. `interest` finds those that a
+//! change affects, and `detachment` the policies that it takes traffic from. `loads` and `traffic`
+//! receive reports.
+
+mod cache;
+mod invalidation;
+mod hashes;
+mod names;
+mod dependencies;
+mod wildcard;
+mod interest;
+mod clients;
+mod scope;
+mod server;
+mod session;
+mod translate;
+
+mod detachment;
+mod loads;
+mod gateway_keys;
+mod key_refresh;
+mod shares;
+mod traffic;
+
+pub use detachment::{Detachments, policies_of_refused_rules, unresolved_targets};
+pub use gateway_keys::GatewayKeyService;
+pub use invalidation::{Invalidation, InvalidationKey, invalidate};
+pub use key_refresh::KeyRefreshService;
+pub use loads::LoadReportService;
+pub use server::{DiscoveryService, NodeFilter, ResourceHashes, XdsServer};
+pub use shares::ShareService;
+pub use traffic::TrafficReportService;
+pub use translate::native::DEFAULT_TTL_SECONDS;
+pub use translate::protection;
+pub use translate::widened_route_policies;
+pub use translate::{
+    CONNECT_TIMEOUT, fails_over, gateway_identity, mtls_at, retain_eligible, revoked_peers,
+};

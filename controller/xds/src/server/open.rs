@@ -1,0 +1,187 @@
+//! Opening an xDS stream: reads the first request, authenticates the client, and waits for a fresh
+//! snapshot.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use http::{HeaderName, HeaderValue, header};
+use tonic::body::Body;
+use tonic::{Status, Streaming};
+use tracing::warn;
+use xds_api::mesh_version::MeshVersion;
+use xds_api::node::NodeInfo;
+use xds_api::redirection::RedirectionFault;
+use xds_api::server::XdsVariant;
+use xds_api::services::Service;
+
+use super::XdsShared;
+use super::auth::{authorize, check_not_revoked, client_certificate};
+use super::memory_quota::StreamMemory;
+use super::request::{RequestDecoder, XdsRequest};
+use super::stream::{HEARTBEAT_INTERVAL, LoggedAnomalies, XdsStream};
+use crate::cache::MeshSnapshot;
+use crate::clients::ClientInfo;
+use crate::scope::Dialect;
+use crate::session::Session;
+use controller_core::security::tls::DrainHandle;
+use controller_core::util::clock;
+
+/// Clients send the first request together with the call.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long this controller may take to apply the read index.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Fits a reconnecting client's 100,000 names and their versions.
+const MAX_REQUEST_BYTES: usize = 16 << 20;
+/// The response header that marks config whose freshness could not be confirmed.
+const STALE_HEADER_NAME: HeaderName = HeaderName::from_static(xds_api::mesh_version::STALE_HEADER);
+
+/// Opens a stream. Sends the response headers only after the first request has been authorized.
+pub(super) async fn open(
+    shared: Arc<XdsShared>,
+    service: Service,
+    variant: XdsVariant,
+    request: http::Request<Body>,
+) -> Result<http::Response<Body>, Status> {
+    let (head, body) = request.into_parts();
+    let drain = head.extensions.get::<DrainHandle>().cloned();
+    let drain =
+        drain.ok_or_else(|| Status::internal("the request has no connection information"))?;
+    // The client may not have seen the GOAWAY yet.
+    if drain.is_draining() {
+        return Err(Status::unavailable(
+            "this connection is closing; connect to another controller",
+        ));
+    }
+    let leaf = client_certificate(&head.extensions)?;
+    let memory = StreamMemory::new(&shared.memory, leaf.holder())?;
+    let not_after = leaf.validity.not_after;
+    let decoder = RequestDecoder(variant);
+    let body = memory.meter(body);
+    let mut requests = Streaming::new_request(decoder, body, None, Some(MAX_REQUEST_BYTES));
+    let first = first_request(&mut requests).await?;
+
+    let current = shared.cache.published();
+    let (claim, client_identity) = authorize(&current.mesh, leaf, first.node())?;
+    if let Some(partition) = &mut *shared.partition() {
+        partition.record_attempt(claim.id(), Instant::now());
+    }
+    let stale = await_read_barrier(&shared, &claim, &first).await?;
+    let mut published = shared.published.subscribe();
+    let view = published.borrow_and_update().clone();
+    check_not_revoked(&view.mesh, &client_identity)?;
+    check_not_ahead(&claim, view.version)?;
+
+    // No gRPC library uses an empty name list as a wildcard.
+    let names_only = client_identity.dialect == Dialect::Grpc;
+    let session = Session::new(client_identity.clone(), &shared.cache, view)
+        .with_variant(variant, names_only);
+    let client = ClientInfo {
+        node: claim.id(),
+        agent: claim.agent,
+        version: claim.agent_version,
+        max_level: client_identity.max_level.unwrap_or(0),
+        spiffe_id: leaf.spiffe_id().unwrap_or_default().to_owned(),
+        certificate_not_after: not_after,
+        redirection_fault: first.node().and_then(RedirectionFault::from_node),
+    };
+    let handle = shared.clients.register(client, drain.clone());
+    shared.metrics.streams.inc();
+    let now = Instant::now();
+    let mut stream = XdsStream {
+        session,
+        service,
+        published,
+        queries: shared.broadcaster.subscribe(),
+        requests,
+        memory,
+        handle,
+        drain,
+        expires: now + time_until(not_after),
+        last_request: now,
+        logged: LoggedAnomalies::default(),
+        next_heartbeat: now + HEARTBEAT_INTERVAL,
+        pending_frames: VecDeque::new(),
+        close_reason: None,
+        shared,
+    };
+    stream.close_reason = stream.handle_request(first, now).err();
+    Ok(response(stream, stale))
+}
+
+/// Reads a stream's first request, with a timeout.
+pub(crate) async fn first_request<T>(requests: &mut Streaming<T>) -> Result<T, Status> {
+    let first = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, requests.message()).await;
+    let timed_out = |_| {
+        Status::deadline_exceeded(format!(
+            "no request received within {FIRST_REQUEST_TIMEOUT:?}"
+        ))
+    };
+    let first = first.map_err(timed_out)??;
+    first.ok_or_else(|| Status::invalid_argument("the stream closed before its first request"))
+}
+
+/// Waits until this controller has applied everything that any client may have seen. Returns `true`
+/// if that is unconfirmed but the client has no config, so stale config is harmless.
+async fn await_read_barrier(
+    shared: &XdsShared,
+    claim: &NodeInfo,
+    first: &XdsRequest,
+) -> Result<bool, Status> {
+    let newest = match shared.read_barrier.read().await {
+        Ok(state) => state,
+        Err(failure) => {
+            if claim.view.is_some() || first.has_prior_state() {
+                let text = format!("no quorum: {failure}; keep the current config and reconnect");
+                return Err(Status::unavailable(text));
+            }
+            warn!(node = claim.id(), %failure, "no quorum; serving possibly stale config to a client that has none");
+            return Ok(true);
+        }
+    };
+    let mesh = newest.mesh();
+    let target = MeshVersion {
+        incarnation: mesh.incarnation(),
+        index: mesh.index(),
+    };
+    let mut published = shared.published.subscribe();
+    let applied = published.wait_for(|snapshot: &Arc<MeshSnapshot>| snapshot.version >= target);
+    let lagging = || {
+        Status::unavailable(format!(
+            "this controller has not yet applied version {target}; connect to another controller"
+        ))
+    };
+    tokio::time::timeout(CATCH_UP_TIMEOUT, applied)
+        .await
+        .map_err(|_| lagging())?
+        .map_err(|_| lagging())?;
+    Ok(false)
+}
+
+/// Fails if the client has seen a later version than `served`, so that it is never rolled back.
+fn check_not_ahead(claim: &NodeInfo, served: MeshVersion) -> Result<(), Status> {
+    match claim.view.filter(|seen| *seen > served) {
+        Some(seen) => Err(Status::unavailable(format!(
+            "the client has seen version {seen}, but this controller is at {served}; connect to another controller"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Returns the time remaining until a Unix timestamp in seconds.
+pub(crate) fn time_until(unix: i64) -> Duration {
+    let deadline = Duration::from_secs(u64::try_from(unix).unwrap_or(0));
+    // The certificate may have expired in the meantime.
+    deadline.saturating_sub(Duration::from_millis(clock::now_millis()))
+}
+
+fn response(stream: XdsStream, stale: bool) -> http::Response<Body> {
+    let mut response = http::Response::new(Body::new(stream));
+    let headers = response.headers_mut();
+    let grpc = HeaderValue::from_static("application/grpc");
+    headers.insert(header::CONTENT_TYPE, grpc);
+    if stale {
+        headers.insert(STALE_HEADER_NAME, HeaderValue::from_static("true"));
+    }
+    response
+}

@@ -1,0 +1,154 @@
+//! Selects the JWT policies of each port of a workload, and translates them to the native dialect.
+//!
+//! A policy has two parts. The verification yields claims. A deny rule rejects the requests that
+//! have none. A client that cannot verify tokens gets only the rule, and so fails closed.
+//!
+//! A port has one verification. The policy of a route adds deny rules for the route's requests, and
+//! denies them all if it needs another verification than the port's.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use xds_api::maille::v1;
+use xds_api::maille::v1::authorization_rule::Action;
+use xds_api::node::PROTECTION_LEVEL;
+
+use super::port_policies::{PortPolicies, SelectingPolicy};
+use super::rules::with_encoded_paths;
+use controller_model::kinds::JwtPolicySpec;
+use controller_model::kinds::jwt_policy::{
+    ClaimCondition, ClaimHeader, JWT_EXTENSIONS_LEVEL, JWT_POLICY_LEVEL, JwtExemption, JwtIssuer,
+    TokenSource,
+};
+use controller_model::policies::server_policy::{ServerPolicy, ServerSpec};
+use controller_model::{Mesh, Name, in_namespace};
+
+/// A JWT policy that selects the workload.
+pub(crate) type AppliedJwtPolicy<'a> = SelectingPolicy<'a, JwtPolicySpec>;
+
+/// The JWT policies of one workload. The port `None` stands for those that no policy names.
+#[derive(Debug, Default)]
+pub(crate) struct WorkloadJwtPolicies<'a>(PortPolicies<'a, JwtPolicySpec>);
+
+impl<'a> WorkloadJwtPolicies<'a> {
+    /// Collects the policies that select a workload.
+    pub(crate) fn new(mesh: &'a Mesh, workload: &Name, labels: &BTreeMap<String, String>) -> Self {
+        let candidates = in_namespace(mesh.jwt_policies(), &workload.namespace);
+        let candidates = candidates.map(|(name, entry)| {
+            let spec = ServerSpec::Jwt(&entry.object.spec);
+            (ServerPolicy { name, spec }, &entry.object.spec)
+        });
+        Self(PortPolicies::new(mesh, workload, labels, candidates))
+    }
+
+    /// Returns every port that a policy names.
+    pub(crate) fn ports(&self) -> BTreeSet<u16> {
+        self.0.ports()
+    }
+
+    /// Returns the policy that determines how a port verifies tokens.
+    pub(crate) fn for_port(&self, port: impl Into<Option<u16>>) -> Option<&AppliedJwtPolicy<'a>> {
+        self.0.get(port.into()).first().copied()
+    }
+
+    /// Returns the policies of the routes that lead to a port.
+    pub(crate) fn of_routes(&self, port: u16) -> Vec<&AppliedJwtPolicy<'a>> {
+        let mut policies = self.0.get(Some(port));
+        policies.retain(|it| it.requests.is_some());
+        policies
+    }
+
+    /// Builds the rules that deny a port's requests without a token, and its opaque connections.
+    pub(crate) fn deny_rules(&self, port: Option<u16>) -> Vec<v1::AuthorizationRule> {
+        let (policies, mut rules) = (self.0.get(port), Vec::new());
+        for policy in &policies {
+            let Some(patterns) = &policy.requests else {
+                rules.push(deny_rule(policy.name, policy.spec));
+                continue;
+            };
+            let is_verified = policies[0].spec.verifies_for(policy.spec);
+            for pattern in patterns {
+                let exempt = policy.spec.exempt.iter().chain(&pattern.excluded);
+                rules.push(v1::AuthorizationRule {
+                    conditions: is_verified.then(|| missing_token(exempt)),
+                    ..pattern.deny_rule(policy.name)
+                });
+            }
+        }
+        rules
+    }
+}
+
+/// Builds the rule that denies the requests without a token, and all opaque connections.
+pub(crate) fn deny_rule(name: &Name, spec: &JwtPolicySpec) -> v1::AuthorizationRule {
+    v1::AuthorizationRule {
+        action: Action::Deny as i32,
+        policy: name.to_string(),
+        conditions: Some(missing_token(spec.exempt.iter())),
+        ..Default::default()
+    }
+}
+
+pub(super) fn missing_token<'a>(
+    exempt: impl Iterator<Item = &'a JwtExemption>,
+) -> v1::AuthorizationConditions {
+    let exemption = |exemption: &JwtExemption| v1::JwtExemption {
+        methods: exemption.methods.clone(),
+        paths: with_encoded_paths(&exemption.paths),
+        not_paths: with_encoded_paths(&exemption.not_paths),
+    };
+    let exempt = exempt.map(exemption).collect();
+    v1::AuthorizationConditions {
+        missing_token: Some(v1::MissingToken { exempt }),
+        ..Default::default()
+    }
+}
+
+/// Builds the verification for a native proxy, or `None` if its feature level is too low. A proxy
+/// that would accept the wrong tokens gets no issuers, and still removes forged claim headers.
+pub(crate) fn verification(
+    mesh: &Mesh,
+    name: &Name,
+    spec: &JwtPolicySpec,
+) -> Option<v1::JwtVerification> {
+    let issuer = |issuer: &JwtIssuer| v1::JwtIssuer {
+        issuer: issuer.issuer.clone(),
+        audiences: issuer.audiences.clone(),
+        jwks: mesh.issuer_keys(name, issuer).unwrap_or_default(),
+        is_fetched: issuer.jwks.is_none(),
+        audience_claims: issuer.audience_claims.clone(),
+        token_types: issuer.media_types(),
+    };
+    let header = |item: &ClaimHeader| v1::JwtClaimHeader {
+        claim: item.claim.clone(),
+        header: item.header.to_ascii_lowercase(),
+    };
+    let source = |source: &TokenSource| {
+        let (header, prefix) = source.header_and_prefix().unwrap_or_default();
+        v1::JwtTokenSource {
+            header,
+            prefix: prefix.to_owned(),
+            cookie: source.cookie.clone().unwrap_or_default(),
+        }
+    };
+    let mut message = v1::JwtVerification {
+        claim_headers: spec.claim_headers.iter().map(header).collect(),
+        ..Default::default()
+    };
+    let is_current = mesh.level() >= JWT_EXTENSIONS_LEVEL;
+    let checks_types = mesh.level() >= PROTECTION_LEVEL || spec.token_types_field().is_none();
+    if checks_types && (is_current || spec.extended_field().is_none()) {
+        message.issuers = spec.issuers.iter().map(issuer).collect();
+        message.token_sources = spec.token_sources.iter().map(source).collect();
+        message.closes_streams_on_expiry = spec.close_streams_on_expiry && is_current;
+    }
+    (mesh.level() >= JWT_POLICY_LEVEL).then_some(message)
+}
+
+/// Translates a condition of an `AuthorizationPolicy`.
+pub(super) fn claim_condition(claim: &ClaimCondition) -> v1::JwtClaimCondition {
+    v1::JwtClaimCondition {
+        name: claim.name.clone(),
+        values: claim.values.clone(),
+        not_values: claim.not_values.clone(),
+    }
+}

@@ -1,0 +1,59 @@
+//! EDS for the native proxy: the endpoints of a service port. They have priorities only if the
+//! service sets a traffic distribution.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use xds_api::envoy::config::endpoint::v3::LbEndpoint;
+use xds_api::maille::v1::{self, EndpointExtra};
+
+use crate::names::ServicePortRef;
+use crate::translate::TranslatedResource;
+use crate::translate::messages::metadata;
+use crate::translate::upstream::{assignment, endpoint_at, health_status, locality::prioritized};
+use controller_model::{Mesh, MeshMode, ServiceEndpoint};
+
+/// Builds the EDS resource for clients at a location. Returns `None` if the port does not exist.
+pub(crate) fn translate(
+    mesh: &Mesh,
+    name: Arc<str>,
+    port: &ServicePortRef,
+    client: &str,
+) -> Option<TranslatedResource> {
+    mesh.service_port(&port.service, port.port)?;
+    let local = mesh.endpoints(&port.service, port.port);
+    let mut groups = prioritized(mesh, port, client, local, lb_endpoint);
+    groups.extend(super::remote::endpoints(mesh, port));
+    Some(assignment(name, groups))
+}
+
+/// Converts an endpoint. Returns `None` while its health is unknown, so that it gets no traffic.
+pub(crate) fn lb_endpoint(endpoint: &ServiceEndpoint) -> Option<LbEndpoint> {
+    let health = health_status(endpoint)?;
+    let addr = SocketAddr::new(*endpoint.addresses.first()?, endpoint.port);
+
+    let extra = EndpointExtra {
+        namespace: endpoint.name.namespace.clone(),
+        workload: endpoint.name.name.clone(),
+        mesh: mesh_mode(endpoint.mesh) as i32,
+        mesh_port: u32::from(endpoint.mesh_port),
+        identity: endpoint.identity.clone(),
+        cluster: String::new(),
+        network: String::new(),
+        remote: None,
+    };
+    Some(LbEndpoint {
+        health_status: health as i32,
+        metadata: metadata(&extra),
+        ..endpoint_at(addr, String::new())
+    })
+}
+
+fn mesh_mode(mode: MeshMode) -> v1::Mesh {
+    match mode {
+        MeshMode::None => v1::Mesh::None,
+        MeshMode::Native => v1::Mesh::Native,
+        MeshMode::Envoy => v1::Mesh::Envoy,
+        MeshMode::Grpc => v1::Mesh::Grpc,
+    }
+}

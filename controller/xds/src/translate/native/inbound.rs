@@ -1,0 +1,140 @@
+//! The inbound listener, `in/<namespace>/<workload>`: a workload's mTLS modes, authorization rules
+//! and explicit upstreams.
+
+use std::sync::Arc;
+
+use xds_api::envoy::config::listener::v3::Listener;
+use xds_api::maille::v1::{self, Inbound, InboundPort, Protocol};
+use xds_api::node::PROTECTION_LEVEL;
+
+use crate::translate::authz::checks::checks_at_level;
+use crate::translate::authz::jwt::verification;
+use crate::translate::authz::rules::{WorkloadRules, at_level};
+use crate::translate::messages::metadata;
+use crate::translate::rate_limits::WorkloadLimits;
+use crate::translate::workload::declared::exported_ports;
+use crate::translate::workload::declared::port_protocols;
+use crate::translate::workload::{access_log, identity, linkerd_domain, mtls_mode, overrides};
+use crate::translate::{TranslatedResource, WorkloadTracing};
+use controller_model::kinds::{AccessLog, MtlsMode, WorkloadSpec};
+use controller_model::references::upstream_service;
+use controller_model::{Mesh, Name};
+
+pub(super) fn translate(
+    mesh: &Mesh,
+    name: Arc<str>,
+    workload: &Name,
+) -> Option<TranslatedResource> {
+    let identity = identity(mesh, workload)?;
+    let spec = mesh.workload(workload);
+    let labels = mesh.merged_labels(workload);
+    let rules = WorkloadRules::new(mesh, workload, &labels);
+    let overrides = overrides(mesh, workload, &labels);
+    let mtls = |port| match mtls_mode(mesh, &overrides, port) {
+        MtlsMode::Permissive => v1::Mtls::Permissive as i32,
+        MtlsMode::Strict => v1::Mtls::Strict as i32,
+    };
+
+    let mut protocols = port_protocols(mesh, workload, &labels);
+    let overridden = overrides.iter().flat_map(|entry| &entry.ports);
+    for port in rules.named_ports().chain(overridden.copied()) {
+        protocols.entry(port).or_insert(Protocol::Detect);
+    }
+    let limits = WorkloadLimits::new(mesh, workload);
+    let exported = exported_ports(mesh, workload, &labels);
+    for port in limits.ports().chain(exported.iter().copied()) {
+        protocols.entry(port).or_insert(Protocol::Detect);
+    }
+    let ports = protocols.into_iter().map(|(port, protocol)| {
+        let mut port_rules = at_level(rules.for_port(port), mesh);
+        InboundPort {
+            port: u32::from(port),
+            protocol: protocol as i32,
+            mtls: mtls(Some(port)),
+            auth_checks: checks_at_level(mesh, rules.auth.checks(mesh, port), &mut port_rules),
+            rules: port_rules,
+            default_deny: rules.denies_by_default(Some(port)),
+            audited_by: rules.audited_by(Some(port)),
+            exported_to: if exported.contains(&port) {
+                mesh.export_domains(&workload.namespace)
+            } else {
+                Vec::new()
+            },
+            jwt: rules
+                .jwt
+                .for_port(port)
+                .and_then(|policy| verification(mesh, policy.name, policy.spec)),
+        }
+    });
+    let mut inbound = Inbound {
+        namespace: workload.namespace.clone(),
+        workload: workload.name.clone(),
+        identity,
+        ports: ports.collect(),
+        default_mtls: mtls(None),
+        default_rules: at_level(rules.for_other_ports(), mesh),
+        default_deny: rules.denies_by_default(None),
+        default_audited_by: rules.audited_by(None),
+        upstreams: spec
+            .map(|spec| upstreams(workload, spec))
+            .unwrap_or_default(),
+        access_log: match access_log(mesh, workload, &labels) {
+            AccessLog::None => v1::AccessLog::None,
+            AccessLog::Apache => v1::AccessLog::Apache,
+            AccessLog::Json => v1::AccessLog::Json,
+        } as i32,
+        tracing: WorkloadTracing::new(mesh, workload).map(tracing_message),
+        rate_limits: Vec::new(),
+        default_jwt: None,
+        default_auth_checks: Vec::new(),
+        egress: super::egress::policy(mesh, &workload.namespace),
+        linkerd_identity_domain: linkerd_domain(mesh, workload)
+            .unwrap_or_default()
+            .to_owned(),
+    };
+    protect_other_ports(mesh, &rules, &mut inbound);
+    limits.add_to(&mut inbound, mesh.level());
+    let listener = Listener {
+        name: name.to_string(),
+        metadata: metadata(&inbound),
+        ..Default::default()
+    };
+    Some(TranslatedResource::leaf(name, &listener))
+}
+
+/// Adds the tokens and checks that selectors require of the ports that `inbound` does not list.
+fn protect_other_ports(mesh: &Mesh, rules: &WorkloadRules<'_>, inbound: &mut Inbound) {
+    if mesh.level() >= PROTECTION_LEVEL {
+        let jwt = rules.jwt.for_port(None);
+        inbound.default_jwt = jwt.and_then(|policy| verification(mesh, policy.name, policy.spec));
+        inbound.default_auth_checks = rules.auth.checks(mesh, None);
+    } else {
+        inbound.default_rules.extend(rules.deny_other_ports());
+    }
+}
+
+fn tracing_message(tracing: WorkloadTracing) -> v1::Tracing {
+    v1::Tracing {
+        collector_namespace: tracing.collector.service.namespace,
+        collector_service: tracing.collector.service.name,
+        collector_port: u32::from(tracing.collector.port),
+        sampled_per_million: tracing.sampled_per_million,
+        resource: tracing.resource,
+        http_path: tracing.http_path.unwrap_or_default(),
+        authority: tracing.authority.unwrap_or_default(),
+        headers_id: tracing.headers_id.unwrap_or_default(),
+    }
+}
+
+fn upstreams(workload: &Name, spec: &WorkloadSpec) -> Vec<v1::Upstream> {
+    let upstreams = spec.upstreams.iter().map(|upstream| {
+        let service = upstream_service(workload, upstream);
+        v1::Upstream {
+            listen: upstream.listen.to_string(),
+            namespace: service.namespace,
+            service: service.name,
+            port: u32::from(upstream.service.port),
+        }
+    });
+    upstreams.collect()
+}

@@ -1,0 +1,34 @@
+//! The listener and cluster of a pod that is dialled by its address.
+
+use std::sync::Arc;
+
+use xds_api::maille::v1::Destination;
+
+use super::cluster;
+use super::outbound::{self, OpaqueRouting};
+use crate::names::PodPort;
+use crate::translate::TranslatedResource;
+use crate::translate::route::l4::TcpSplit;
+use crate::translate::upstream::pods::PodTarget;
+use controller_model::Mesh;
+
+/// Translates a pod's `out/<ip>:<port>` listener.
+pub(super) fn listener(mesh: &Mesh, name: Arc<str>, port: &PodPort) -> Option<TranslatedResource> {
+    let pod = PodTarget::new(mesh, port)?;
+    let (target, routes) = (pod.target(port), port.to_string().into());
+    let opaque = OpaqueRouting::All(TcpSplit::single(port.to_string()));
+    Some(outbound::listener(
+        name,
+        &target,
+        pod.protocol,
+        routes,
+        opaque,
+    ))
+}
+
+pub(super) fn cluster(mesh: &Mesh, name: Arc<str>, port: &PodPort) -> Option<TranslatedResource> {
+    let pod = PodTarget::new(mesh, port)?;
+    let policy = pod.policy(mesh, port);
+    let (target, extras) = (pod.target(port), Destination::default());
+    Some(cluster::eds_cluster(name, &target, &policy, extras))
+}

@@ -1,0 +1,105 @@
+//! The endpoints in peered meshes: those of an import, and those to which a Service fails over.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use xds_api::envoy::config::core::v3::HealthStatus;
+use xds_api::envoy::config::endpoint::v3::{LbEndpoint, LocalityLbEndpoints};
+use xds_api::maille::v1::{self, EndpointExtra, ExportedEndpoint, RemoteEndpoint};
+use xds_api::peering::PassthroughTarget;
+
+use crate::names::ServicePortRef;
+use crate::translate::messages::{locality, metadata};
+use crate::translate::upstream::{endpoint_at, policy::fails_over};
+use controller_model::Mesh;
+use controller_model::kinds::peering::PEERING_LEVEL;
+use controller_model::peering::{PeeredMesh, imported_name};
+
+/// An import has no preferred mesh.
+const IMPORT_RANK: u32 = 0;
+const FAILOVER_RANK: u32 = 1;
+/// While a link is down, its endpoints may be gone.
+const STALE_RANK: u32 = 2;
+
+/// Returns a port's endpoints in peered meshes, grouped by locality.
+pub(super) fn endpoints(mesh: &Mesh, port: &ServicePortRef) -> Vec<LocalityLbEndpoints> {
+    if mesh.level() < PEERING_LEVEL || mesh.peerings().is_empty() {
+        return Vec::new();
+    }
+    let (service, rank) = match imported_name(&port.service) {
+        Some(service) => (service, IMPORT_RANK),
+        None if !fails_over(mesh, &port.service, port.port) => return Vec::new(),
+        None => (port.service.clone(), FAILOVER_RANK),
+    };
+    let exported = ServicePortRef {
+        service,
+        port: port.port,
+    };
+    let mut localities: BTreeMap<&str, Vec<LbEndpoint>> = BTreeMap::new();
+    for (peered, export) in mesh.remote_exports(&exported.service) {
+        let rank = if peered.is_connected() {
+            rank
+        } else {
+            STALE_RANK
+        };
+        let ports = export.ports.iter();
+        let ports = ports.filter(|it| it.port == u32::from(port.port));
+        for endpoint in ports.flat_map(|it| &it.endpoints) {
+            let group = localities.entry(&endpoint.locality).or_default();
+            group.extend(lb_endpoint(peered, &exported, endpoint, rank));
+        }
+    }
+    let groups = localities.into_iter();
+    let groups = groups.map(|(name, lb_endpoints)| LocalityLbEndpoints {
+        locality: locality(name),
+        lb_endpoints,
+        ..Default::default()
+    });
+    groups.collect()
+}
+
+fn lb_endpoint(
+    peered: PeeredMesh<'_>,
+    exported: &ServicePortRef,
+    endpoint: &ExportedEndpoint,
+    rank: u32,
+) -> Option<LbEndpoint> {
+    let (spec, port) = (peered.spec, endpoint.target_port.try_into().ok()?);
+    let address = SocketAddr::new(endpoint.address.parse().ok()?, port);
+    let mut remote = RemoteEndpoint {
+        rank,
+        connect_timeout_millis: spec
+            .connect_timeout()
+            .as_millis()
+            .try_into()
+            .unwrap_or(u32::MAX),
+        gateways: spec.gateways.clone(),
+        ..RemoteEndpoint::default()
+    };
+    if !spec.gateways.is_empty() {
+        remote.server_name_prefix =
+            PassthroughTarget::prefix(&exported.to_string(), &endpoint.workload);
+        remote.gateway_epoch = peered.trust().map_or(0, |trust| trust.gateway_epoch);
+    }
+    let extra = EndpointExtra {
+        namespace: exported.service.namespace.clone(),
+        // A local workload may have the same name.
+        workload: format!("{}@{}", endpoint.workload, spec.trust_domain),
+        mesh: v1::Mesh::Native as i32,
+        mesh_port: endpoint.mesh_port,
+        identity: endpoint.identity.clone(),
+        cluster: spec.trust_domain.clone(),
+        network: String::new(),
+        remote: Some(remote),
+    };
+    let health = if endpoint.is_healthy {
+        HealthStatus::Healthy
+    } else {
+        HealthStatus::Unhealthy
+    };
+    Some(LbEndpoint {
+        health_status: health as i32,
+        metadata: metadata(&extra),
+        ..endpoint_at(address, String::new())
+    })
+}

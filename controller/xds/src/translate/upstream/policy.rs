@@ -1,0 +1,84 @@
+//! The effective traffic policy of a service port: its `TrafficPolicy` over the mesh defaults.
+
+use crate::names::ServicePortRef;
+use controller_model::Name;
+use controller_model::kinds::Failover;
+use controller_model::kinds::traffic_policy::{Algorithm, Balancer, Ejection, Limits, Retries};
+use controller_model::kinds::{Duration, SessionAffinity, TrafficPolicySpec};
+use controller_model::{Kind, Mesh, in_namespace};
+
+/// Default timeout for connect plus handshake: far above any normal round trip, and well below
+/// typical client timeouts.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The effective traffic settings of one port.
+#[derive(Debug, Default)]
+pub(crate) struct PortPolicy {
+    pub(crate) balancer: Balancer,
+    pub(crate) retries: Option<Retries>,
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) connect_timeout: Duration,
+    pub(crate) ejection: Option<Ejection>,
+    pub(crate) limits: Limits,
+}
+
+/// Returns a port's effective policy. A port-specific policy overrides a service-wide one. Ties go
+/// to the oldest, and then to the first by name.
+pub(crate) fn policy(mesh: &Mesh, port: &ServicePortRef) -> PortPolicy {
+    let configured = matching_spec(mesh, port).cloned().unwrap_or_default();
+    let defaults = mesh
+        .settings()
+        .map(|entry| entry.object.spec.defaults.clone())
+        .unwrap_or_default();
+    let ejection = configured.ejection.or(defaults.ejection);
+    PortPolicy {
+        balancer: configured
+            .balancer
+            .or_else(|| affinity(mesh, port))
+            .or(defaults.balancer)
+            .unwrap_or_default(),
+        // Keep a policy with zero attempts: without any policy, a sidecar retries some requests by
+        // default.
+        retries: configured.retries.or(defaults.retries),
+        timeout: configured.timeout.or(defaults.timeout),
+        connect_timeout: configured
+            .connect_timeout
+            .or(defaults.connect_timeout)
+            .unwrap_or(CONNECT_TIMEOUT),
+        ejection: ejection.filter(|ejection| ejection.consecutive_errors > 0),
+        limits: configured.limits.or(defaults.limits).unwrap_or_default(),
+    }
+}
+
+/// Returns whether a Service port may use the endpoints of peered meshes.
+pub fn fails_over(mesh: &Mesh, service: &Name, port: u16) -> bool {
+    let service = service.clone();
+    let spec = matching_spec(mesh, &ServicePortRef { service, port });
+    spec.is_some_and(|spec| spec.failover == Failover::OtherClusters)
+}
+
+/// Returns the balancer for `sessionAffinity: ClientIP`, which pins a client address to an
+/// endpoint.
+fn affinity(mesh: &Mesh, port: &ServicePortRef) -> Option<Balancer> {
+    let spec = mesh.service(&port.service)?;
+    (spec.session_affinity == SessionAffinity::ClientIP).then(|| Balancer {
+        algorithm: Algorithm::RingHash,
+        ..Balancer::default()
+    })
+}
+
+fn matching_spec<'a>(mesh: &'a Mesh, port: &ServicePortRef) -> Option<&'a TrafficPolicySpec> {
+    let policies = in_namespace(mesh.traffic_policies(), &port.service.namespace);
+    let specs = policies.map(|(name, entry)| (name, &entry.object.spec));
+    let targeting = specs.filter(|(_, spec)| {
+        let target = &spec.target_ref;
+        port.service.name.starts_with(&target.name)
+            && target.kind.service(&port.service.namespace, &target.name) == port.service
+            && target.port.is_none_or(|number| number == port.port)
+    });
+    let best = targeting.min_by_key(|(name, spec)| {
+        let age = mesh.policy_age(Kind::TrafficPolicy, name);
+        (spec.target_ref.port.is_none(), age)
+    });
+    best.map(|(_, spec)| spec)
+}

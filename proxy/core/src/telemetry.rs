@@ -1,0 +1,9 @@
+//! Logs, metrics, traces and traffic statistics, which all derive from one record of each request.
+
+pub mod logging;
+pub mod metrics;
+pub mod trace;
+pub mod record;
+pub mod access_log;
+pub mod traffic;
+pub mod recorder;

@@ -1,0 +1,348 @@
+//! Load balancing: picks the endpoint for a request or connection. Per-endpoint statistics survive
+//! snapshot updates.
+
+mod ejection;
+mod endpoint;
+mod hashing;
+mod latency;
+mod circuit_breaker;
+mod tiers;
+
+pub(crate) use circuit_breaker::{CircuitPermit, Overloaded, RetryPermit};
+pub(crate) use endpoint::{AttemptOutcome, EndpointLease, EndpointState};
+pub(crate) use hashing::hash;
+
+use arc_swap::ArcSwap;
+use circuit_breaker::InFlight;
+use hashing::HashTable;
+use http::header::HOST;
+use http::request::Parts;
+use prometheus_client::metrics::counter::Counter;
+use proxy_rules::snapshot::{
+    Balancing, Cluster, Endpoint, EndpointHealth, Endpoints, HashKey, Locality,
+};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use tiers::LocalityTiers;
+use tokio::time::Instant;
+
+/// The load balancer of one cluster. `T` is the caller's per-endpoint data, such as its
+/// connections.
+#[derive(Debug)]
+pub(crate) struct Balancer<T> {
+    state: ArcSwap<BalancerState<T>>,
+    counts: Arc<InFlight>,
+    next_turn: AtomicUsize,
+    ejections: Arc<Counter>,
+    locality: Locality,
+}
+
+#[derive(Debug)]
+struct BalancerState<T> {
+    cluster: Arc<Cluster>,
+    source: Arc<Endpoints>,
+    endpoints: Vec<Arc<EndpointState<T>>>,
+    tiers: LocalityTiers,
+    table: Option<HashTable>,
+}
+
+impl<T> Balancer<T> {
+    /// Creates a balancer for a workload in the given locality. `make_data` creates the
+    /// per-endpoint data.
+    pub(crate) fn new(
+        cluster: Arc<Cluster>,
+        source: Arc<Endpoints>,
+        locality: Locality,
+        ejections: Arc<Counter>,
+        make_data: impl Fn(&Endpoint) -> T,
+    ) -> Self {
+        let state = BalancerState::new(cluster, source, &locality, &HashMap::new(), make_data);
+        Self {
+            state: ArcSwap::from_pointee(state),
+            counts: Arc::default(),
+            next_turn: AtomicUsize::new(0),
+            ejections,
+            locality,
+        }
+    }
+
+    /// Updates the balancer from the current snapshot. Cheap if nothing changed.
+    pub(crate) fn refresh(
+        &self,
+        cluster: &Arc<Cluster>,
+        source: &Arc<Endpoints>,
+        make_data: impl Fn(&Endpoint) -> T,
+    ) {
+        let state = self.state.load();
+        if Arc::ptr_eq(&state.cluster, cluster) && Arc::ptr_eq(&state.source, source) {
+            return;
+        }
+        // Per-endpoint data embeds these settings, so rebuild it if they change.
+        let is_reusable = state.cluster.connect_timeout == cluster.connect_timeout
+            && state.cluster.external == cluster.external
+            && state.cluster.gateway_tls == cluster.gateway_tls
+            && state.cluster.is_http2 == cluster.is_http2;
+        let previous = state
+            .endpoints
+            .iter()
+            .filter(|_| is_reusable)
+            .map(|previous| (previous.key(), previous.clone()))
+            .collect();
+        let next = BalancerState::new(
+            cluster.clone(),
+            source.clone(),
+            &self.locality,
+            &previous,
+            make_data,
+        );
+        self.state.store(Arc::new(next));
+    }
+
+    /// Returns the cluster's connect timeout.
+    pub(crate) fn connect_timeout(&self) -> Duration {
+        self.state.load().cluster.connect_timeout
+    }
+
+    /// Returns a request's hash key for `pick`: the configured header's hash, or else `client`.
+    pub(crate) fn hash_key(&self, client: u64, request: &Parts) -> u64 {
+        let state = self.state.load();
+        match &state.cluster.balancing {
+            Balancing::RingHash(HashKey::Header(name))
+            | Balancing::Maglev(HashKey::Header(name)) => {
+                // HTTP/2 carries the host in the URI authority, which overrides `Host` (RFC 9112
+                // §3.2.2).
+                let host = request.uri.authority().filter(|_| *name == HOST);
+                let host = host.map(|host| host.as_str().as_bytes());
+                let value = host.or_else(|| Some(request.headers.get(name)?.as_bytes()));
+                value.map_or(client, hash)
+            }
+            _ => client,
+        }
+    }
+
+    /// Picks an endpoint, avoiding those in `tried` if possible. Returns `None` only if the cluster
+    /// is empty. Hashing balancers use `key`.
+    pub(crate) fn pick(
+        &self,
+        now: Instant,
+        key: u64,
+        tried: &[Arc<EndpointState<T>>],
+    ) -> Option<EndpointLease<T>> {
+        let state = self.state.load();
+        let endpoints = &state.endpoints;
+        // A retry prefers an ejected endpoint, which may have recovered, to one that just failed
+        // it.
+        let untried = |index: usize| !contains(tried, &endpoints[index]);
+        let usable = |index: usize| !endpoints[index].is_ejected(now) && untried(index);
+        if let Some(table) = &state.table {
+            let index = table
+                .pick(key, usable)
+                .or_else(|| state.failover_pick(key, usable))
+                .or_else(|| table.pick(key, untried))
+                .or_else(|| table.pick(key, |_| true))?;
+            return Some(EndpointLease::new(endpoints[index].clone(), now));
+        }
+        let random = rand::random::<u64>();
+        // Panic mode: with no healthy endpoint, use any, so that a brief failure of all is not an
+        // outage.
+        let tiers = &state.tiers;
+        let tier = tiers
+            .choose(random, usable)
+            .or_else(|| tiers.choose(random, untried).filter(|_| !tried.is_empty()))
+            .or_else(|| tiers.choose(random, |index| !endpoints[index].is_ejected(now)))
+            .unwrap_or_else(|| tiers.all());
+        let index = match state.cluster.balancing {
+            Balancing::RoundRobin => self.round_robin(tier, usable),
+            Balancing::LeastRequest => two_choices(tier, usable, |a, b| {
+                endpoints[a].weighted_load() < endpoints[b].weighted_load()
+            }),
+            _ => two_choices(tier, usable, |a, b| {
+                endpoints[a].cheaper_than(&endpoints[b], now)
+            }),
+        };
+        let fallback = || {
+            let start = usize::try_from(random).unwrap_or(0) % tier.len().max(1);
+            let position = first_usable(tier, start, untried).unwrap_or(start);
+            tier.get(position).copied()
+        };
+        let index = index.or_else(fallback)?;
+        Some(EndpointLease::new(endpoints[index].clone(), now))
+    }
+
+    /// Returns the endpoint whose data satisfies `predicate`.
+    pub(crate) fn find(&self, predicate: impl Fn(&T) -> bool) -> Option<Arc<EndpointState<T>>> {
+        let state = self.state.load();
+        let mut endpoints = state.endpoints.iter();
+        endpoints
+            .find(|endpoint| predicate(&endpoint.data))
+            .cloned()
+    }
+
+    /// Returns the endpoint that satisfies `predicate`, if it is healthy and not ejected.
+    pub(crate) fn find_available(
+        &self,
+        now: Instant,
+        predicate: impl Fn(&Endpoint) -> bool,
+    ) -> Option<Arc<EndpointState<T>>> {
+        let state = self.state.load();
+        let found = state.endpoints.iter().find(|it| predicate(&it.endpoint))?;
+        let is_healthy = found.endpoint.health == EndpointHealth::Healthy;
+        (is_healthy && !found.is_ejected(now)).then(|| Arc::clone(found))
+    }
+
+    fn round_robin(&self, tier: &[usize], usable: impl Fn(usize) -> bool) -> Option<usize> {
+        let start = self.next_turn.fetch_add(1, Ordering::Relaxed);
+        (0..tier.len())
+            .map(|step| tier[start.wrapping_add(step) % tier.len()])
+            .find(|index| usable(*index))
+    }
+
+    /// Returns whether an endpoint exists that is not in `tried`.
+    pub(crate) fn has_other(&self, tried: &[Arc<EndpointState<T>>]) -> bool {
+        let state = self.state.load();
+        state
+            .endpoints
+            .iter()
+            .any(|endpoint| !contains(tried, endpoint))
+    }
+
+    /// Records the outcome of a request or connection, for outlier ejection.
+    pub(crate) fn report(
+        &self,
+        endpoint: &EndpointState<T>,
+        outcome: AttemptOutcome,
+        now: Instant,
+    ) {
+        let state = self.state.load();
+        let Some(outlier) = &state.cluster.outlier else {
+            return;
+        };
+        let ejected_count = || {
+            state
+                .endpoints
+                .iter()
+                .filter(|endpoint| endpoint.is_ejected(now))
+                .count()
+        };
+        let can_eject = || ejection::can_eject(outlier, state.endpoints.len(), ejected_count());
+        if endpoint.record_outcome(outlier, outcome, now, can_eject) {
+            self.ejections.inc();
+            tracing::info!(
+                cluster = &*state.cluster.name,
+                endpoint = %endpoint.endpoint.address,
+                "ejected endpoint after failures (outlier detection)"
+            );
+        }
+    }
+
+    /// Acquires a request permit from the circuit breaker.
+    pub(crate) fn try_request(&self) -> Result<CircuitPermit, Overloaded> {
+        self.counts.request(&self.state.load().cluster.limits)
+    }
+
+    /// Acquires a connection permit from the circuit breaker.
+    pub(crate) fn try_connection(&self) -> Result<CircuitPermit, Overloaded> {
+        self.counts.connection(&self.state.load().cluster.limits)
+    }
+
+    /// Acquires a circuit breaker permit for a request that waits for a connection.
+    pub(crate) fn try_pending(&self) -> Result<CircuitPermit, Overloaded> {
+        self.counts.pending(&self.state.load().cluster.limits)
+    }
+
+    /// Acquires a permit from the retry budget.
+    pub(crate) fn try_retry(&self) -> Option<RetryPermit> {
+        self.counts
+            .retry(&self.state.load().cluster.limits.retry_budget)
+    }
+}
+
+fn contains<T>(tried: &[Arc<EndpointState<T>>], endpoint: &Arc<EndpointState<T>>) -> bool {
+    tried.iter().any(|other| Arc::ptr_eq(other, endpoint))
+}
+
+/// Returns the cheaper of two random usable endpoints (Mitzenmacher, "The Power of Two Choices").
+fn two_choices(
+    tier: &[usize],
+    usable: impl Fn(usize) -> bool,
+    cheaper: impl Fn(usize, usize) -> bool,
+) -> Option<usize> {
+    let count = tier.len();
+    if count == 0 {
+        return None;
+    }
+    let random = rand::random::<u64>();
+    let first = usize::try_from(random >> 32).unwrap_or(0) % count;
+    let first = first_usable(tier, first, &usable)?;
+    if count == 1 {
+        return Some(tier[first]);
+    }
+    let step = 1 + usize::try_from(random & 0xffff_ffff).unwrap_or(0) % (count - 1);
+    let second = first_usable(tier, (first + step) % count, &usable)?;
+    let (first, second) = (tier[first], tier[second]);
+    Some(if cheaper(second, first) {
+        second
+    } else {
+        first
+    })
+}
+
+/// Returns the first usable position at or after `start`, wrapping around.
+fn first_usable(tier: &[usize], start: usize, usable: impl Fn(usize) -> bool) -> Option<usize> {
+    (0..tier.len())
+        .map(|step| (start + step) % tier.len())
+        .find(|position| usable(tier[*position]))
+}
+
+/// Returns the endpoints of the lowest failover rank, which are first.
+fn first_rank<T>(endpoints: &[Arc<EndpointState<T>>]) -> &[Arc<EndpointState<T>>] {
+    let mut ranks = endpoints.chunk_by(|a, b| a.endpoint.rank == b.endpoint.rank);
+    ranks.next().unwrap_or_default()
+}
+
+impl<T> BalancerState<T> {
+    /// Picks by `key` among the endpoints that a hash table omits for their rank.
+    fn failover_pick(&self, key: u64, usable: impl Fn(usize) -> bool) -> Option<usize> {
+        let others = &self.tiers.all()[first_rank(&self.endpoints).len()..];
+        let start = usize::try_from(key).unwrap_or(0) % others.len().max(1);
+        first_usable(others, start, usable).map(|position| others[position])
+    }
+
+    fn new(
+        cluster: Arc<Cluster>,
+        source: Arc<Endpoints>,
+        locality: &Locality,
+        previous: &HashMap<endpoint::EndpointKey, Arc<EndpointState<T>>>,
+        make_data: impl Fn(&Endpoint) -> T,
+    ) -> Self {
+        let state = |endpoint: &Endpoint| match previous.get(&endpoint::key(endpoint)) {
+            Some(previous) => previous.with_endpoint(endpoint),
+            None => Arc::new(EndpointState::new(endpoint.clone(), make_data(endpoint))),
+        };
+        let healthy = |endpoint: &&Endpoint| endpoint.health == EndpointHealth::Healthy;
+        let mut eligible: Vec<_> = source.endpoints.iter().filter(healthy).map(state).collect();
+        if eligible.is_empty() {
+            eligible = source.endpoints.iter().map(state).collect();
+        }
+        eligible.sort_by_key(|state| state.endpoint.rank);
+        let preferred = first_rank(&eligible);
+        let tiers = LocalityTiers::new(eligible.iter().map(|state| &state.endpoint), locality);
+        let table = match cluster.balancing {
+            Balancing::RingHash(_) => Some(HashTable::ring(preferred)),
+            Balancing::Maglev(_) => Some(HashTable::maglev(preferred)),
+            _ => None,
+        };
+        Self {
+            cluster,
+            source,
+            endpoints: eligible,
+            tiers,
+            table,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,120 @@
+//! Enforces the policies of a listener or a route: JWT verification, authorization and rate limits.
+
+use super::GatewayServer;
+use crate::inbound::authenticate_request;
+use crate::rate_limit::PolicyLimiter;
+use crate::shared::WorkerContext;
+use http::request::Parts;
+use prometheus_client::metrics::counter::Counter;
+use proxy_core::telemetry::metrics::{AuthorizationLabels, Metrics};
+use proxy_core::telemetry::record::Record;
+use proxy_rules::jwt::{Claims, TokenError};
+use proxy_rules::policy::{ClientAttributes, Denial, RequestAttributes, Verdict, authorize};
+use proxy_rules::snapshot::{GatewayPolicy, InboundPort};
+use proxy_wire::http::{Body, Failure};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// A policy with its token buckets and counters.
+#[derive(Debug)]
+pub(super) struct BoundPolicy {
+    pub(super) access: Arc<InboundPort>,
+    pub(super) limiters: Vec<PolicyLimiter>,
+    port: u16,
+    /// Counts the allowed requests. `None` if there is nothing to authorize.
+    allowed: Option<Arc<Counter>>,
+}
+
+impl BoundPolicy {
+    pub(super) fn new(policy: &GatewayPolicy, port: u16, shared: &WorkerContext) -> Self {
+        let (access, metrics) = (&policy.access, &shared.metrics);
+        let has_rules =
+            !access.rules.is_empty() || access.default_deny || access.audited_by.is_some();
+        let limits = policy.rate_limits.iter();
+        Self {
+            access: access.clone(),
+            limiters: limits
+                .map(|it| shared.limiter.policy(it, metrics))
+                .collect(),
+            port,
+            allowed: has_rules.then(|| counter(metrics, port, "allow", "")),
+        }
+    }
+
+    /// Returns whether both are bound to one translated policy.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.access, &other.access)
+    }
+
+    /// Fails unless a request from `client` is authenticated and allowed. Records the policy that
+    /// decides.
+    pub(super) fn authorize_request(
+        &self,
+        server: &GatewayServer,
+        client: ClientAttributes<'_>,
+        (head, body): (&mut Parts, &mut Body),
+        record: &mut Record,
+    ) -> Result<(), Failure> {
+        // A route without its own JWT policy uses the claims that the listener's has verified.
+        if let Some(verifier) = &self.access.jwt {
+            head.extensions.remove::<Claims>();
+            authenticate_request(verifier, head, body, &server.settings.key_refresh)?;
+        }
+        if self.allowed.is_some() {
+            let request = RequestAttributes::new(head, head.extensions.get::<Claims>());
+            match self.authorize(&server.shared.metrics, client, Some(request), record) {
+                Verdict::Allow(_) | Verdict::Audit(_) => {}
+                Verdict::Deny(Denial::Unauthenticated(_)) => {
+                    let error = head.extensions.get::<TokenError>().copied();
+                    let error = error.unwrap_or(TokenError::Missing);
+                    return Err(Failure::Unauthenticated(error));
+                }
+                Verdict::Deny(_) => return Err(Failure::Denied),
+            }
+        }
+        Ok(())
+    }
+
+    /// Authorizes a request, or a connection if `request` is `None`. Counts and records the result.
+    pub(super) fn authorize(
+        &self,
+        metrics: &Metrics,
+        client: ClientAttributes<'_>,
+        request: Option<RequestAttributes<'_>>,
+        record: &mut Record,
+    ) -> Verdict<'_> {
+        let verdict = authorize(&self.access, client, request);
+        let Some(allowed) = &self.allowed else {
+            return verdict;
+        };
+        record.policy = verdict.policy().map(Into::into);
+        if let Verdict::Deny(denial) = verdict {
+            counter(metrics, self.port, "deny", denial.policy()).inc();
+            return verdict;
+        }
+        allowed.inc();
+        if let Some(policy) = verdict.audit() {
+            counter(metrics, self.port, "audit", policy).inc();
+            record.audit = Some(policy.into());
+        }
+        verdict
+    }
+}
+
+/// Returns the attributes of a gateway's client, which has no identity in the mesh.
+pub(super) fn outside_client(address: IpAddr) -> ClientAttributes<'static> {
+    ClientAttributes {
+        peer: None,
+        certificate: None,
+        address,
+    }
+}
+
+fn counter(metrics: &Metrics, port: u16, decision: &'static str, policy: &str) -> Arc<Counter> {
+    metrics.authorization(&AuthorizationLabels {
+        decision,
+        port,
+        policy: policy.to_owned(),
+        peer: String::new(),
+    })
+}

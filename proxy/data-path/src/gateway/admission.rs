@@ -1,0 +1,125 @@
+//! Applies the policies of a listener and a route to a request, also while the request is open.
+
+use super::GatewayServer;
+use super::access::{BoundPolicy, outside_client};
+use super::auth::checks_of;
+use super::bindings::HostView;
+use super::client_certificate::ClientCertificate;
+use super::route_selection::SelectedRoute;
+use crate::inbound::{Admission, OpenRequest, ReceivedHead, acquire_tokens};
+use crate::rate_limit::{LimitedRequest, PendingTokens, PolicyLimiter};
+use crate::shared::WorkerContext;
+use http::header::HOST;
+use http::request::Parts;
+use proxy_core::telemetry::record::Record;
+use proxy_rules::policy::ClientAttributes;
+use proxy_rules::snapshot::{AuthCheck, InboundPort};
+use proxy_wire::http::{Body, Failure};
+use std::net::IpAddr;
+use std::sync::{Arc, Weak};
+
+/// The listener at which a request arrives.
+pub(super) struct EdgeAdmission {
+    pub(super) server: Arc<GatewayServer>,
+    pub(super) port: u16,
+    /// The client's address, after the trusted hops.
+    pub(super) address: IpAddr,
+    pub(super) certificate: Option<Arc<ClientCertificate>>,
+    /// Weak, so that an open request does not retain old routes.
+    pub(super) view: Weak<HostView>,
+}
+
+/// A request that the policies allow.
+pub(super) struct AdmittedRequest<'a> {
+    pub(super) route: SelectedRoute<'a>,
+    pub(super) open: Arc<OpenRequest<EdgeAdmission>>,
+    /// The request may proceed once it has these.
+    pub(super) pending: Vec<PendingTokens>,
+    /// The request must then pass these.
+    pub(super) checks: Vec<Arc<AuthCheck>>,
+}
+
+impl EdgeAdmission {
+    /// Selects the route of a normalized request, if all policies allow it.
+    pub(super) fn admit<'a>(
+        self,
+        view: &'a HostView,
+        (head, body): (&mut Parts, &mut Body),
+        record: &mut Record,
+    ) -> Result<AdmittedRequest<'a>, Failure> {
+        let received = ReceivedHead::new(head);
+        let mut pending = self.enforce(view.policy.as_ref().as_slice(), head, body, record)?;
+        let route = SelectedRoute::select(&view.virtual_hosts, head)?;
+        let policies = route.policies(view, head);
+        if !policies.is_empty() {
+            let mut routes = route.destination().routes.iter();
+            let selected = routes.find_map(|it| it.routes.get(route.index));
+            record.route = selected.map(|route| route.name.clone());
+            pending.extend(self.enforce(&policies, head, body, record)?);
+        }
+        let open = received.admitted(head, self);
+        body.fail_when_revoked(&open);
+        Ok(AdmittedRequest {
+            route,
+            open,
+            pending,
+            checks: checks_of(view.policy.iter().chain(policies)),
+        })
+    }
+
+    fn enforce(
+        &self,
+        policies: &[&BoundPolicy],
+        head: &mut Parts,
+        body: &mut Body,
+        record: &mut Record,
+    ) -> Result<Vec<PendingTokens>, Failure> {
+        let mut limiters: Vec<&PolicyLimiter> = Vec::new();
+        for policy in policies {
+            policy.authorize_request(&self.server, self.client(), (head, body), record)?;
+            for limiter in &policy.limiters {
+                // The rules of one route each have its limits, but a request takes one token.
+                let name = &limiter.policy.name;
+                if limiters.iter().all(|known| known.policy.name != *name) {
+                    limiters.push(limiter);
+                }
+            }
+        }
+        let request = LimitedRequest {
+            head,
+            identity: None,
+            address: self.address,
+        };
+        acquire_tokens(limiters, &request, record)
+    }
+}
+
+impl Admission for EdgeAdmission {
+    fn shared(&self) -> &WorkerContext {
+        &self.server.shared
+    }
+
+    fn client(&self) -> ClientAttributes<'_> {
+        ClientAttributes {
+            certificate: self.certificate.as_ref().and_then(|it| it.names.as_ref()),
+            ..outside_client(self.address)
+        }
+    }
+
+    fn is_current(&self) -> bool {
+        let view = self.view.upgrade();
+        view.is_some_and(|view| self.server.shared.snapshot(|it| view.is_under(it)))
+    }
+
+    /// The removal of a route or a listener does not close its requests.
+    fn policies(&self, head: &Parts) -> Vec<Arc<InboundPort>> {
+        let host = head.headers.get(HOST);
+        let Some(view) = host.and_then(|it| self.server.host_view(self.port, it.as_bytes())) else {
+            return Vec::new();
+        };
+        let route = SelectedRoute::select(&view.virtual_hosts, head);
+        let of_route = route.iter().flat_map(|route| route.policies(&view, head));
+        let all = view.policy.iter().chain(of_route);
+        all.map(|policy| policy.access.clone()).collect()
+    }
+}

@@ -1,0 +1,98 @@
+//! The certificate of a gateway's client, as policies and backends get it.
+
+use super::termination::ClientValidator;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use parking_lot::Mutex;
+use proxy_rules::policy::CertificateNames;
+use proxy_rules::snapshot::{CertificateHeaders, ClientValidation};
+use rustls::pki_types::CertificateDer;
+use std::sync::{Arc, OnceLock};
+use xds_api::runtime::pem;
+
+/// The headers are those of ingress-nginx, so that applications need no change.
+const HEADER_PREFIX: &str = "ssl-client-";
+const VERIFY: HeaderName = HeaderName::from_static("ssl-client-verify");
+const SUBJECT: HeaderName = HeaderName::from_static("ssl-client-subject-dn");
+const ISSUER: HeaderName = HeaderName::from_static("ssl-client-issuer-dn");
+const CERTIFICATE: HeaderName = HeaderName::from_static("ssl-client-cert");
+
+/// A certificate that a client has presented.
+#[derive(Debug)]
+pub(super) struct ClientCertificate {
+    /// `None` unless the certificate leads to a root of `validation`.
+    pub(super) names: Option<CertificateNames>,
+    validation: Arc<ClientValidation>,
+    leaf: CertificateDer<'static>,
+    escaped_pem: OnceLock<String>,
+}
+
+/// The certificate of one connection, which is verified again when its roots change.
+#[derive(Debug, Default)]
+pub(super) struct CertificateCache(Mutex<Option<Arc<ClientCertificate>>>);
+
+impl CertificateCache {
+    /// Returns `None` if the chain is empty. The listener must have accepted it under `validation`.
+    pub(super) fn get(
+        &self,
+        chain: &[CertificateDer<'static>],
+        validation: &Arc<ClientValidation>,
+    ) -> Option<Arc<ClientCertificate>> {
+        let leaf = chain.first()?;
+        let mut cached = self.0.lock();
+        cached.take_if(|it| !Arc::ptr_eq(&it.validation, validation));
+        let verify = || {
+            let is_verified = !validation.allow_insecure_fallback
+                || ClientValidator::new(validation).verifies(chain);
+            Arc::new(ClientCertificate {
+                names: is_verified.then(|| CertificateNames::parse(leaf)).flatten(),
+                validation: validation.clone(),
+                leaf: leaf.clone(),
+                escaped_pem: OnceLock::new(),
+            })
+        };
+        Some(cached.get_or_insert_with(verify).clone())
+    }
+}
+
+/// Replaces the `ssl-client-*` headers of a request, in every spelling.
+pub(super) fn set_certificate_headers(
+    headers: &mut HeaderMap,
+    certificate: Option<&ClientCertificate>,
+    parts: CertificateHeaders,
+) {
+    if parts == CertificateHeaders::None {
+        return;
+    }
+    super::headers::strip(headers, |name| {
+        super::headers::has_prefix(name, HEADER_PREFIX)
+    });
+    let mut set = |name: HeaderName, text: &str| {
+        let value = HeaderValue::from_str(text).expect("names and escaped PEM are visible ASCII");
+        headers.insert(name, value);
+    };
+    let Some(certificate) = certificate else {
+        return set(VERIFY, "NONE");
+    };
+    let Some(names) = &certificate.names else {
+        return set(VERIFY, "FAILED:unable to verify the certificate");
+    };
+    set(VERIFY, "SUCCESS");
+    set(SUBJECT, &names.subject);
+    set(ISSUER, &names.issuer);
+    if parts == CertificateHeaders::Certificate {
+        let encode = || percent_encode(&pem::certificate(&certificate.leaf));
+        set(CERTIFICATE, certificate.escaped_pem.get_or_init(encode));
+    }
+}
+
+fn percent_encode(text: &str) -> String {
+    let mut encoded = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        if byte.is_ascii_alphanumeric() || byte == b'-' {
+            encoded.push(char::from(byte));
+        } else {
+            encoded.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    encoded
+}

@@ -1,0 +1,345 @@
+//! The inbound path: identifies the client, authorizes the connection and forwards it to the
+//! application.
+//!
+//! The mesh port accepts both mTLS from peers, which carries `maille/1`, and unmeshed connections
+//! that were redirected from an application port. The original destination distinguishes them.
+
+mod authenticate;
+mod authorize;
+mod demux;
+mod connection;
+mod interop;
+mod kubelet;
+mod mesh;
+mod opaque;
+mod open_request;
+mod plain;
+mod port;
+mod rate_limit;
+mod request;
+
+pub(crate) use authenticate::authenticate as authenticate_request;
+pub use demux::InboundDemux;
+pub use kubelet::KubeletProbes;
+pub(crate) use open_request::{Admission, OpenRequest, ReceivedHead};
+pub(crate) use rate_limit::{acquire_tokens, wait_for_tokens};
+
+use crate::auth::{Authenticator, AuthorizerClient};
+use crate::shared::{WorkerContext, accept_all};
+use port::ClientCache;
+use proxy_core::config::ClientAddress;
+use proxy_core::util::dns_client::HostResolver;
+use proxy_core::util::log_throttle::LogThrottle;
+use proxy_core::util::net;
+use proxy_core::util::net::Dialer;
+use proxy_rules::jwt::KeyRefreshQueue;
+use proxy_rules::policy::PeerIdentity;
+use proxy_rules::snapshot::Locality;
+use proxy_wire::http::HttpClient;
+use std::collections::HashMap;
+use std::io;
+use std::iter;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+
+/// A local application accepts or refuses at once, unless its backlog is full. The kernel then
+/// drops the SYN, and retransmits it after one and after three seconds.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+/// The error reason for a peer that requests a port of a workload other than the one it verified.
+const ANOTHER_WORKLOAD: &str = "another_workload";
+
+/// The settings of the inbound path.
+#[derive(Debug, Clone, Default)]
+pub struct InboundSettings {
+    /// The workload's ports, each with the application's address if that differs from the port.
+    pub applications: HashMap<u16, Option<SocketAddr>>,
+    /// The addresses at which peers reach the workload.
+    pub addresses: Vec<IpAddr>,
+    /// The proxy's own listen addresses, which are never forwarded to.
+    pub listen_addresses: Vec<SocketAddr>,
+    /// Whether the host has other workloads. If so, only this workload's declared ports are
+    /// reachable.
+    pub multi_workload: bool,
+    /// How the application learns the address of its client.
+    pub client_address: ClientAddress,
+    /// The pod's probes, if they arrive at the application's ports.
+    pub kubelet: Option<Arc<KubeletProbes>>,
+    /// Rate limit for logging rejections, shared by all workers.
+    pub log_throttle: Arc<LogThrottle<String>>,
+    /// Receives the issuers of tokens with an unknown key.
+    pub key_refresh: KeyRefreshQueue,
+    /// This workload's locality, for checks by an authorizer.
+    pub locality: Locality,
+    /// The resolver of an external authorizer's host.
+    pub dns: Arc<HostResolver>,
+}
+
+/// How a connection reached the mesh port.
+enum InboundKind {
+    /// A peer connected directly.
+    Mesh(ConnectionAddrs),
+    /// The connection was redirected from this application address.
+    Redirected(SocketAddr),
+}
+
+/// The client and local addresses of a connection.
+#[derive(Debug, Clone, Copy)]
+struct ConnectionAddrs {
+    client: SocketAddr,
+    /// The address at which the connection reached this host.
+    local: IpAddr,
+}
+
+impl ConnectionAddrs {
+    fn new(client: SocketAddr, local: IpAddr) -> Self {
+        Self {
+            client: SocketAddr::new(client.ip().to_canonical(), client.port()),
+            local,
+        }
+    }
+}
+
+impl InboundKind {
+    fn classify(
+        stream: &TcpStream,
+        client: SocketAddr,
+        listen_addresses: &[SocketAddr],
+    ) -> io::Result<Self> {
+        let local = stream.local_addr()?;
+        let original = net::original_destination(stream)?;
+        // TPROXY changes no address, so its connections have the application's as their local one.
+        let is_direct = || local == original && !net::is_transparent(stream);
+        Ok(
+            if is_proxy_address(listen_addresses, original) || is_direct() {
+                Self::Mesh(ConnectionAddrs::new(client, local.ip()))
+            } else {
+                Self::Redirected(original)
+            },
+        )
+    }
+}
+
+/// Returns whether the proxy itself listens on `address`.
+fn is_proxy_address(listener: &[SocketAddr], address: SocketAddr) -> bool {
+    listener.iter().any(|listener| {
+        listener.port() == address.port()
+            && (listener.ip() == address.ip() || listener.ip().is_unspecified())
+    })
+}
+
+/// The inbound side of one worker.
+#[derive(Debug)]
+pub struct Inbound {
+    shared: WorkerContext,
+    settings: InboundSettings,
+    applications: ClientCache,
+    authenticator: Authenticator,
+}
+
+impl Inbound {
+    /// Creates the inbound path without starting it.
+    pub fn new(shared: WorkerContext, settings: InboundSettings) -> Arc<Self> {
+        let (locality, dns) = (settings.locality.clone(), settings.dns.clone());
+        let client = AuthorizerClient::new(shared.clone(), locality, dns);
+        Arc::new(Self {
+            authenticator: Authenticator::new(shared.clone(), client),
+            applications: ClientCache::new(CONNECT_TIMEOUT, shared.limits, shared.tasks.clone()),
+            shared,
+            settings,
+        })
+    }
+
+    /// Serves the connections of `listener` until the drain begins.
+    pub async fn run(self: Arc<Self>, listener: TcpListener) {
+        let (tasks, drain) = (self.shared.tasks.clone(), self.shared.drain.clone());
+        let (inbound, draining) = (self.clone(), drain.started());
+        let accepting = accept_all(tasks, drain, listener, move |stream, client| {
+            inbound.clone().serve(stream, client)
+        });
+        tokio::select! {
+            () = accepting => {}
+            () = draining => {}
+        }
+    }
+
+    /// Serves one connection until it closes.
+    pub(crate) async fn serve(self: Arc<Self>, stream: TcpStream, client: SocketAddr) {
+        match InboundKind::classify(&stream, client, &self.settings.listen_addresses) {
+            Ok(InboundKind::Mesh(addrs)) => mesh::serve(self, stream, addrs).await,
+            Ok(InboundKind::Redirected(original)) => {
+                self.serve_redirected(stream, client, original).await
+            }
+            Err(error) => tracing::debug!(%error, "connection closed before it could be inspected"),
+        }
+    }
+
+    /// Serves an unmeshed connection that was redirected from the application address `original`.
+    pub(crate) async fn serve_redirected(
+        self: Arc<Self>,
+        stream: TcpStream,
+        client: SocketAddr,
+        original: SocketAddr,
+    ) {
+        plain::serve(self, stream, client, original).await;
+    }
+
+    /// Returns whether peers may reach `port` through this workload.
+    fn serves_port(&self, port: u16) -> bool {
+        !self.settings.multi_workload || self.settings.applications.contains_key(&port)
+    }
+
+    /// Returns whether `port` belongs to an application that the mesh exposes on another port.
+    fn is_remapped_target(&self, port: u16) -> bool {
+        let mut applications = self.settings.applications.values().flatten();
+        applications.any(|application| application.port() == port)
+    }
+
+    /// Returns the client for the application behind `port`, or `None` if that port is not
+    /// reachable. With `dedicated_to`, its connections serve only that identity.
+    fn application(
+        &self,
+        port: u16,
+        addrs: ConnectionAddrs,
+        dedicated_to: Option<&PeerIdentity>,
+    ) -> Option<Arc<HttpClient>> {
+        let local = addrs.local;
+        let addresses = match self.settings.applications.get(&port) {
+            Some(Some(address)) => vec![*address],
+            // An application may listen only on loopback. That is tried last, because many
+            // applications trust loopback clients. On undeclared ports, peers reach no more than
+            // they could without the proxy.
+            Some(None) => {
+                let loopback: [IpAddr; 2] =
+                    [[127, 0, 0, 1].into(), std::net::Ipv6Addr::LOCALHOST.into()];
+                let [first, second] = if local.is_ipv6() {
+                    [loopback[1], loopback[0]]
+                } else {
+                    loopback
+                };
+                [local, first, second]
+                    .map(|address| SocketAddr::new(address, port))
+                    .into()
+            }
+            // A client that used this port would bypass the rules written for the mesh port.
+            None if self.is_remapped_target(port) => Vec::new(),
+            // The application may listen only on the workload's addresses of the other IP family.
+            None => {
+                let others = self.settings.addresses.iter().copied();
+                let others = others.filter(|other| other.is_ipv4() != local.is_ipv4());
+                let candidates = iter::once(local).chain(others);
+                candidates
+                    .map(|address| SocketAddr::new(address, port))
+                    .collect()
+            }
+        };
+        let reachable: Vec<_> = addresses
+            .into_iter()
+            .filter(|address| !is_proxy_address(&self.settings.listen_addresses, *address))
+            .collect();
+        if reachable.is_empty() {
+            return None;
+        }
+        let settings = &self.settings.client_address;
+        let preserves_source = settings.preserve_ports.contains(&port);
+        let sends_proxy_header = settings.proxy_protocol_ports.contains(&port);
+        if !preserves_source && !sends_proxy_header {
+            return Some(
+                self.applications
+                    .get((reachable, dedicated_to.map(|peer| peer.id.clone()))),
+            );
+        }
+        // These connections identify one client, so no other may use them.
+        let mut dialer = Dialer::new(reachable);
+        if preserves_source {
+            dialer.preserve_source(addrs.client.ip());
+        }
+        if sends_proxy_header {
+            dialer.send_proxy_header(addrs.client, SocketAddr::new(local, port));
+        }
+        Some(self.applications.create(dialer))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::pair::{TestProxy, server_snapshot};
+    use proxy_core::testing::listener;
+    use proxy_rules::snapshot::Protocol;
+    use proxy_wire::testing::Authority;
+    use socket2::{Domain, Socket, Type};
+
+    #[tokio::test]
+    async fn briefly_full_backlog_only_delays_the_connection() {
+        let proxy = TestProxy::new(&Authority::new(), "api", server_snapshot(Protocol::Tcp));
+        let inbound = Inbound::new(proxy.shared.clone(), InboundSettings::default());
+        let busy = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
+        busy.bind(&any.into()).unwrap();
+        // The kernel queues one connection, and makes further ones wait.
+        busy.listen(0).unwrap();
+        let address = busy.local_addr().unwrap().as_socket().unwrap();
+        let _queued = TcpStream::connect(address).await.unwrap();
+        let application = inbound.application(
+            address.port(),
+            ConnectionAddrs::new(address, address.ip()),
+            None,
+        );
+        let application = application.unwrap();
+        // The backlog drains while the next connection is waiting.
+        let accepting = async { busy.accept().unwrap() };
+        let (connected, _accepted) = tokio::join!(application.connect(), accepting);
+        connected.unwrap();
+    }
+
+    #[tokio::test]
+    async fn application_may_listen_on_only_one_ip_family() {
+        let proxy = TestProxy::new(&Authority::new(), "api", server_snapshot(Protocol::Tcp));
+        let listening = listener();
+        let application = listening.local_addr().unwrap();
+        let ipv6: IpAddr = std::net::Ipv6Addr::LOCALHOST.into();
+        let settings = InboundSettings {
+            addresses: vec![ipv6, application.ip()],
+            ..InboundSettings::default()
+        };
+        let inbound = Inbound::new(proxy.shared.clone(), settings);
+        let found = inbound.application(
+            application.port(),
+            ConnectionAddrs::new(application, ipv6),
+            None,
+        );
+        let found = found.unwrap();
+        found.connect().await.unwrap();
+        drop(listening);
+        found.connect().await.unwrap_err();
+    }
+
+    #[tokio::test]
+    async fn application_is_reachable_only_by_its_mesh_port() {
+        let proxy = TestProxy::new(&Authority::new(), "api", server_snapshot(Protocol::Tcp));
+        let application: SocketAddr = "127.0.0.1:9000".parse().unwrap();
+        let ports = |ports: &[(u16, Option<SocketAddr>)]| {
+            let settings = InboundSettings {
+                applications: ports.iter().copied().collect(),
+                ..InboundSettings::default()
+            };
+            let inbound = Inbound::new(proxy.shared.clone(), settings);
+            let found = |port| {
+                inbound.application(
+                    port,
+                    ConnectionAddrs::new(application, application.ip()),
+                    None,
+                )
+            };
+            [8080, 9000].map(|port| found(port).is_some())
+        };
+        assert_eq!(ports(&[(8080, Some(application))]), [true, false]);
+        assert_eq!(
+            ports(&[(8080, Some(application)), (9000, None)]),
+            [true, true]
+        );
+    }
+}

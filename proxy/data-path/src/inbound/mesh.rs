@@ -1,0 +1,192 @@
+//! Inbound mTLS from peers. Serves `maille/1`, and passes other protocols to `interop`.
+
+use super::request::InboundCaller;
+use super::{ANOTHER_WORKLOAD, ConnectionAddrs, Inbound, connection, interop};
+use bytes::Bytes;
+use h2::server::SendResponse;
+use http::{Request, Response};
+use proxy_core::telemetry::metrics::Direction;
+use proxy_rules::snapshot::Protocol;
+use proxy_wire::http::{
+    Body, Failure, HeadReservation, Recipient, ResponseStyle, StreamInfo, StreamKind,
+    restore_request, send_final_response, serve_request,
+};
+use proxy_wire::tcp;
+use proxy_wire::tls;
+use proxy_wire::tls::{AcceptedTls, Alpn, PendingHandshake, Revision, TlsContext, TlsError};
+use proxy_wire::transport;
+use proxy_wire::transport::{RecvBody, ServerStream, Tunnel};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsStream;
+
+pub(super) async fn serve(inbound: Arc<Inbound>, stream: TcpStream, addrs: ConnectionAddrs) {
+    let Some(tls_context) = current_tls_context(&inbound) else {
+        return;
+    };
+    let accepted = tls_context.accept(stream).await;
+    serve_accepted(inbound, accepted, addrs).await;
+}
+
+/// Serves a peer whose ClientHello has already been read to select this workload.
+pub(super) async fn serve_after_hello(
+    inbound: Arc<Inbound>,
+    hello: PendingHandshake,
+    addrs: ConnectionAddrs,
+) {
+    let Some(tls_context) = current_tls_context(&inbound) else {
+        return;
+    };
+    let accepted = tls_context.finish_accept(hello).await;
+    serve_accepted(inbound, accepted, addrs).await;
+}
+
+fn current_tls_context(inbound: &Inbound) -> Option<Arc<TlsContext>> {
+    let tls_context = inbound.shared.tls_context.borrow().clone();
+    if tls_context.is_none() {
+        let shared = &inbound.shared;
+        shared.record_rejection(Direction::Inbound, "", "no_certificate");
+    }
+    tls_context
+}
+
+async fn serve_accepted(
+    inbound: Arc<Inbound>,
+    accepted: Result<AcceptedTls, TlsError>,
+    addrs: ConnectionAddrs,
+) {
+    let shared = inbound.shared.clone();
+    let AcceptedTls {
+        tls,
+        peer,
+        alpn,
+        port,
+    } = match accepted {
+        Ok(accepted) => accepted,
+        Err(error) => {
+            tracing::debug!(%error, "rejected a peer connection");
+            return shared.metrics.handshake("server", "failed");
+        }
+    };
+    let state = tls.get_ref().1;
+    shared.metrics.handshake(
+        "server",
+        if tls::resumed(state) {
+            "resumed"
+        } else {
+            "full"
+        },
+    );
+    let (peer, revision) = ((peer, tls::valid_for(state)), Revision::negotiated(state));
+    let caller = InboundCaller::new(inbound, addrs, Some(peer));
+    match (alpn, port) {
+        (Alpn::Native, _) => {}
+        // Boxed, so that the common `maille/1` case needs no space for it.
+        (alpn, Some(port)) if caller.inbound.serves_port(port) => {
+            let stream = tcp::Stream::new(TlsStream::Server(tls));
+            return Box::pin(interop::serve(caller, stream, alpn, port)).await;
+        }
+        (_, Some(_)) => {
+            return shared.record_rejection(Direction::Inbound, "", ANOTHER_WORKLOAD);
+        }
+        (_, None) => {
+            return shared.record_rejection(Direction::Inbound, "", "no_target_port");
+        }
+    }
+    let (client, work) = (transport::ClientKind::Proxy(revision), shared.drain.guard());
+    let serving = transport::serve(
+        tls,
+        client,
+        shared.limits,
+        work,
+        caller.cert_expired(),
+        // Boxed, because the set of streams would copy the large future several times.
+        |stream| Box::pin(serve_stream(&caller, revision, stream)),
+    );
+    if let Err(error) = serving.await {
+        tracing::debug!(%error, "peer connection closed");
+    }
+}
+
+async fn serve_stream(caller: &Arc<InboundCaller>, revision: Revision, stream: ServerStream) {
+    let (mut parts, body) = stream.request.into_parts();
+    let info = restore_request(&mut parts, stream.pings);
+    let (respond, recipient) = (stream.respond, Recipient::sidecar(revision, &parts));
+    let Some(StreamInfo { port, kind }) = info else {
+        return reject(respond, recipient, Failure::BadRequest).await;
+    };
+    let shared = &caller.inbound.shared;
+    // The peer verified this workload's certificate, but the port does not belong to this workload.
+    if !caller.inbound.serves_port(port) {
+        tracing::debug!(
+            port,
+            "peer requested a port that this workload does not declare"
+        );
+        shared.record_rejection(Direction::Inbound, "", ANOTHER_WORKLOAD);
+        return reject(respond, recipient, Failure::Denied).await;
+    }
+    if kind == StreamKind::Tcp {
+        // Boxed, so that requests need no space for it.
+        return Box::pin(serve_tunnel(caller, port, body, respond, recipient)).await;
+    }
+    let request = Box::new(Request::from_parts(parts, Body::http2(body)));
+    match HeadReservation::for_http2(request.uri(), request.headers(), &shared.limits) {
+        Ok(reservation) => {
+            let handle = |request| async move {
+                let _reservation = reservation;
+                caller.respond_to_peer(port, request).await
+            };
+            serve_request(respond, recipient, request, handle).await;
+        }
+        Err(failure) => {
+            caller.count_rejection(port, failure);
+            let response = failure.response(ResponseStyle::from_request(&request));
+            send_final_response(respond, recipient, response).await;
+        }
+    }
+}
+
+async fn reject(respond: SendResponse<Bytes>, recipient: Recipient, failure: Failure) {
+    let response = failure.response(ResponseStyle::default());
+    send_final_response(respond, recipient, response).await;
+}
+
+/// Serves a CONNECT stream. On an opaque port the application is connected first, so that the
+/// client's sidecar can try another endpoint if that fails.
+async fn serve_tunnel(
+    caller: &Arc<InboundCaller>,
+    port: u16,
+    body: RecvBody,
+    mut respond: SendResponse<Bytes>,
+    recipient: Recipient,
+) {
+    let Some(view) = caller.view(port) else {
+        return reject(respond, recipient, Failure::Refused).await;
+    };
+    let mut application = None;
+    if matches!(view.policy.protocol, Protocol::Tcp | Protocol::Tls) {
+        match view.connect().await {
+            Ok(connected) => application = Some(connected),
+            Err(error) => {
+                caller.record_rejection(&view, &error);
+                let failure = error.failure().unwrap_or(Failure::Reset);
+                return reject(respond, recipient, failure).await;
+            }
+        }
+    }
+    let mut accepted = Response::new(());
+    accepted
+        .headers_mut()
+        .insert(transport::FORM, transport::TCP);
+    let Ok(send) = respond.send_response(accepted, false) else {
+        return;
+    };
+    let client = tcp::Stream::new(Tunnel::new(send, body, None));
+    if application.is_some() {
+        connection::forward(caller, &view, client, application).await;
+    } else {
+        // The client's sidecar has already waited for it to send first.
+        connection::serve(caller, &view, client, Duration::ZERO).await;
+    }
+}

@@ -1,0 +1,334 @@
+//! Inbound HTTP requests: authorization, filters and forwarding to the application.
+
+use super::authenticate::authenticate;
+use super::authorize::authorize;
+use super::open_request::ReceivedHead;
+use super::port::{PortAdmission, PortView};
+use super::rate_limit::{enforce_rate_limits, wait_for_tokens};
+use super::{ConnectionAddrs, Inbound};
+use crate::auth::CheckedRequest;
+use h2::Reason;
+use http::{HeaderMap, HeaderValue, Request, Response, Version};
+use parking_lot::Mutex;
+use proxy_core::telemetry::metrics::Direction;
+use proxy_core::telemetry::record::{Party, Record, RecordKind};
+use proxy_core::telemetry::recorder::Recorder;
+use proxy_core::telemetry::trace::SpanRole;
+use proxy_rules::filter::{
+    Filter, FilterContext, Filters, ForwardedForFilter, HeaderChange, HeaderChanges,
+};
+use proxy_rules::policy::PeerIdentity;
+use proxy_rules::snapshot::Protocol;
+use proxy_wire::http::{
+    Body, BoxedRequest, ConnectionAuth, FORWARDED_CLIENT_CERT, Failure, Handler, HttpClient,
+    LINKERD_CLIENT_ID, ResponseGuard, ResponseStyle, filter_response, strip_hop_by_hop,
+    strip_identity_headers, strip_response_hop_by_hop,
+};
+use proxy_wire::transport;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The client of one inbound connection, shared by all its requests.
+#[derive(Debug)]
+pub(super) struct InboundCaller {
+    pub(super) inbound: Arc<Inbound>,
+    pub(super) addrs: ConnectionAddrs,
+    pub(super) peer: Option<PeerIdentity>,
+    /// When the peer's certificate expires.
+    cert_expiry: Option<Instant>,
+    /// This workload's identity.
+    local_id: Option<Arc<str>>,
+    /// The filters that tell the application who the client is.
+    filters: Filters,
+    /// Cached views of the requested ports. There are few, so the search is linear.
+    views: Mutex<Vec<Arc<PortView>>>,
+}
+
+/// Port views cached per connection. A peer that uses more ports causes cache misses.
+const MAX_VIEWS: usize = 16;
+
+impl InboundCaller {
+    /// Creates a caller. `peer` includes the remaining lifetime of its certificate.
+    pub(super) fn new(
+        inbound: Arc<Inbound>,
+        addrs: ConnectionAddrs,
+        peer: Option<(PeerIdentity, Duration)>,
+    ) -> Arc<Self> {
+        let (peer, valid_for) = peer.unzip();
+        let local_id = inbound.shared.identity();
+        let mode = inbound.settings.client_address.forwarded_for;
+        let filters = [
+            peer.as_ref()
+                .and_then(|peer| xfcc_filter(local_id.as_deref(), peer)),
+            ForwardedForFilter::new(mode, addrs.client.ip()).map(Filter::ForwardedFor),
+        ];
+        Arc::new(Self {
+            inbound,
+            addrs,
+            peer,
+            cert_expiry: valid_for.map(|valid_for| Instant::now() + valid_for),
+            local_id,
+            filters: filters.into_iter().flatten().collect(),
+            views: Mutex::default(),
+        })
+    }
+
+    /// Completes when the peer's certificate expires. The connection accepts no requests after
+    /// that.
+    pub(super) async fn cert_expired(&self) {
+        match self.cert_expiry {
+            Some(until) => tokio::time::sleep_until(until).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Returns the current view of a port.
+    pub(super) fn view(&self, port: u16) -> Option<Arc<PortView>> {
+        let mut views = self.views.lock();
+        let index = views.iter().position(|view| view.port == port);
+        if let Some(index) = index {
+            if self.inbound.is_current(&views[index]) {
+                return Some(views[index].clone());
+            }
+            views.swap_remove(index);
+        }
+        let view = self.inbound.view(port, self.addrs, self.peer.as_ref())?;
+        if views.len() >= MAX_VIEWS {
+            views.clear();
+        }
+        views.push(view.clone());
+        Some(view)
+    }
+
+    /// Responds to a request from a client without a sidecar.
+    pub(super) async fn respond(&self, port: u16, request: BoxedRequest) -> Response<Body> {
+        if let Some(probes) = self.kubelet(port).filter(|it| it.is_probe(port, &request)) {
+            // Boxed, because few requests are probes.
+            return Box::pin(probes.respond(port, request)).await;
+        }
+        self.serve(port, request).await.0
+    }
+
+    /// Returns the pod's probes, if this client may be the kubelet.
+    pub(super) fn kubelet(&self, port: u16) -> Option<&Arc<super::KubeletProbes>> {
+        let probes = self.inbound.settings.kubelet.as_ref();
+        probes.filter(|probes| probes.may_probe(self.addrs.client.ip(), port))
+    }
+
+    /// Responds to a peer's request. If the application fails to respond, resets the stream, so
+    /// that the peer's sidecar can retry.
+    pub(super) async fn respond_to_peer(
+        &self,
+        port: u16,
+        request: BoxedRequest,
+    ) -> Result<Response<Body>, Reason> {
+        let (response, failure) = self.serve(port, request).await;
+        match failure.and_then(Failure::reset_reason) {
+            None => Ok(response),
+            // The dropped response is still counted.
+            Some(reason) => Err(reason),
+        }
+    }
+
+    /// Returns the response, and the failure if the proxy generated the response itself.
+    async fn serve(
+        &self,
+        port: u16,
+        mut request: BoxedRequest,
+    ) -> (Response<Body>, Option<Failure>) {
+        let style = ResponseStyle::from_request(&request);
+        let Some(view) = self.view(port) else {
+            // The request was not processed, so the client's proxy can safely retry it on another
+            // endpoint.
+            return (Failure::Refused.response(style), Some(Failure::Refused));
+        };
+        let (shared, record) = (
+            &self.inbound.shared,
+            self.record(&view, style.record_kind()),
+        );
+        let mut recorder = Recorder::request(record, &view.requests, &shared.traffic);
+        if let Some(format) = view.access_log() {
+            recorder.log_to(&shared.access_log, format);
+        }
+        if let Some(details) = recorder.inspect(&request) {
+            request.body_mut().set_counter(&details.received);
+        }
+        let result = self.forward(&view, request, &mut recorder.record).await;
+        let guard = ResponseGuard::new(recorder);
+        match result {
+            Ok(response) => (guard.attach(response), None),
+            Err(failure) => (guard.fail(failure, style), Some(failure)),
+        }
+    }
+
+    /// Starts the record of a request or connection from this client.
+    pub(super) fn record(&self, view: &PortView, kind: RecordKind) -> Record {
+        Record {
+            client: Party {
+                address: Some(self.addrs.client),
+                identity: self.peer.as_ref().map(|peer| peer.id.clone()),
+            },
+            server: Party {
+                address: Some((self.addrs.local, view.port).into()),
+                identity: self.local_id.clone(),
+            },
+            ..Record::new(Direction::Inbound, kind, view.service.clone())
+        }
+    }
+
+    /// Authorizes and filters a request, and sends it to the application.
+    async fn forward(
+        &self,
+        view: &Arc<PortView>,
+        request: BoxedRequest,
+        record: &mut Record,
+    ) -> Result<Response<Body>, Failure> {
+        let (mut head, mut body) = request.into_parts();
+        if let Some(config) = view.tracing() {
+            let queue = &self.inbound.shared.spans;
+            record.start_trace(SpanRole::Server, config, queue, &mut head);
+        }
+        // Rules and rate limits must not see a forged identity either.
+        strip_identity_headers(&mut head.headers);
+        set_linkerd_client_id(view, &mut head.headers);
+        let received = ReceivedHead::new(&head);
+        if let Some(verifier) = &view.policy.jwt {
+            authenticate(
+                verifier,
+                &mut head,
+                &mut body,
+                &self.inbound.settings.key_refresh,
+            )?;
+        }
+        authorize(view, &mut head, record)?;
+        let open = received.admitted(&head, PortAdmission(self.inbound.clone(), view.clone()));
+        body.fail_when_revoked(&open);
+        let pending = enforce_rate_limits(self, view, &head, record)?;
+        if !pending.is_empty() {
+            // Boxed, because few requests wait.
+            Box::pin(wait_for_tokens(pending, record)).await?;
+        }
+        strip_hop_by_hop(&mut head.headers);
+        // Again, because `Connection` may have named the header.
+        set_linkerd_client_id(view, &mut head.headers);
+        let mut context = FilterContext::default();
+        let mut granted = None;
+        let mut response = match self.filters.on_request(&mut head, &mut context) {
+            Ok(()) => {
+                if !view.policy.auth_checks.is_empty() {
+                    let request = CheckedRequest {
+                        head: &mut head,
+                        body: &mut body,
+                        client: view.client(),
+                        client_port: self.addrs.client.port(),
+                        destination: (self.addrs.local, view.port).into(),
+                        routes: None,
+                    };
+                    let (authenticator, checks) =
+                        (&self.inbound.authenticator, &view.policy.auth_checks);
+                    // Boxed, because few requests are checked.
+                    match Box::pin(authenticator.enforce(checks, request, record)).await {
+                        ControlFlow::Continue(headers) => granted = Some(headers),
+                        ControlFlow::Break(response) => return Ok(response),
+                    }
+                }
+                record.attempts = 1;
+                body.track(record, &self.inbound.shared.traffic);
+                let application = application(view, &mut head.version).ok_or(Failure::Connect)?;
+                let request = Box::new(Request::from_parts(head, body));
+                // The number of waiting requests is limited at their source.
+                let sending = application.exchange(request, || Ok(()));
+                sending.await.map_err(|error| error.failure())?
+            }
+            Err(stop) => filter_response(stop)?,
+        };
+        strip_response_hop_by_hop(&mut response);
+        self.filters.on_response(response.headers_mut(), &context);
+        if let Some(headers) = granted {
+            headers.add_to(&mut response);
+        }
+        response.body_mut().fail_when_revoked(&open);
+        Ok(response)
+    }
+
+    /// Counts a request to `port` that was rejected before it could be authorized.
+    pub(super) fn count_rejection(&self, port: u16, failure: Failure) {
+        let view = self.view(port);
+        let service = view.as_ref().map_or("", |view| &view.service);
+        let shared = &self.inbound.shared;
+        shared.record_rejection(Direction::Inbound, service, failure.name());
+    }
+}
+
+fn set_linkerd_client_id(view: &PortView, headers: &mut HeaderMap) {
+    if let Some(id) = &view.linkerd_client_id {
+        headers.insert(LINKERD_CLIENT_ID, id.clone());
+    }
+}
+
+/// Creates the filter that reports a verified peer's identity in Envoy's XFCC format.
+fn xfcc_filter(local_id: Option<&str>, peer: &PeerIdentity) -> Option<Filter> {
+    let by = local_id.map_or_else(String::new, |local_id| format!("By={local_id};"));
+    let xfcc = HeaderChange {
+        name: FORWARDED_CLIENT_CERT,
+        value: HeaderValue::try_from(format!("{by}URI={}", peer.id)).ok()?,
+        append: false,
+    };
+    Some(Filter::RequestHeaders(HeaderChanges {
+        set: vec![xfcc],
+        remove: Vec::new(),
+    }))
+}
+
+/// Returns the client for the port's application, and sets the HTTP version that the port requires.
+fn application<'a>(view: &'a PortView, version: &mut Version) -> Option<&'a Arc<HttpClient>> {
+    match view.policy.protocol {
+        Protocol::Http1 if *version == Version::HTTP_2 => *version = Version::HTTP_11,
+        Protocol::Http2 | Protocol::Grpc => *version = Version::HTTP_2,
+        _ => {}
+    }
+    match *version {
+        Version::HTTP_2 => view.http2.as_ref(),
+        _ => view.application.as_ref(),
+    }
+}
+
+/// The request handler of a connection whose requests all go to one port.
+#[derive(Debug, Clone)]
+pub(super) struct PortHandler {
+    pub(super) caller: Arc<InboundCaller>,
+    pub(super) port: u16,
+    /// Whether the connection carries the requests of several clients.
+    pub(super) pooled: bool,
+}
+
+impl Handler for PortHandler {
+    fn shutdown_grace(&self) -> Option<std::time::Duration> {
+        self.caller.inbound.shared.drain.idle_grace()
+    }
+
+    /// Handles a request. A client without a sidecar always gets a response rather than a reset.
+    async fn handle(&self, mut request: BoxedRequest) -> Result<Response<Body>, Reason> {
+        if self.pooled {
+            // One client's connection-based authentication must not apply to the others.
+            request.extensions_mut().remove::<ConnectionAuth>();
+        }
+        match self.caller.peer {
+            Some(_) => {
+                let result = self.caller.respond_to_peer(self.port, request).await;
+                // Plain HTTP/2 clients know only this reason for an unprocessed request.
+                result.map_err(|reason| match u32::from(reason) {
+                    transport::UNPROCESSED => Reason::REFUSED_STREAM,
+                    _ => reason,
+                })
+            }
+            None => Ok(self.caller.respond(self.port, request).await),
+        }
+    }
+
+    fn count_rejection(&self, failure: Failure) {
+        self.caller.count_rejection(self.port, failure);
+    }
+}

@@ -1,0 +1,171 @@
+//! Tests of a network that pauses, and a server that hangs.
+#![allow(clippy::unwrap_used)]
+
+use super::http2::grpc_request;
+use crate::pair::{ProxyPair, endpoint};
+use proxy_core::testing::apps::{self, TEST_TIMEOUT, echo_server, get};
+use proxy_core::testing::skip_unless_root;
+use proxy_rules::snapshot::{Balancing, Protocol};
+use proxy_wire::testing::frames::{self, HEADERS, SETTINGS, frame};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use std::io::Read;
+use std::os::fd::AsFd;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// Longer than it takes to detect an unresponsive peer.
+const PAUSE: Duration = Duration::from_secs(8);
+/// TCP's retransmission timeout doubles during a pause.
+const RECOVERY: Duration = Duration::from_secs(60);
+
+/// Moves the thread of this test into a new network namespace.
+fn isolate() {
+    let mut holder = Command::new("unshare")
+        .args(["--net", "sh", "-c", "ip link set lo up && echo && cat"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    holder.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+    let namespace = std::fs::File::open(format!("/proc/{}/ns/net", holder.id())).unwrap();
+    move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
+    holder.wait().unwrap();
+}
+
+/// Adds (`-A`) or deletes (`-D`) the rules that drop the packets between the sidecars.
+fn drop_packets(pair: &ProxyPair, action: &str) {
+    for direction in ["--dport", "--sport"] {
+        let port = pair.mesh.port().to_string();
+        let rule = [action, "INPUT", "-p", "tcp", direction, &port, "-j", "DROP"];
+        assert!(
+            Command::new("iptables")
+                .args(rule)
+                .status()
+                .unwrap()
+                .success()
+        );
+    }
+}
+
+#[tokio::test]
+async fn established_connections_survive_a_network_pause() {
+    if skip_unless_root() {
+        return;
+    }
+    isolate();
+    let echo = apps::raw(|mut stream| async move {
+        let (mut read, mut write) = stream.split();
+        tokio::io::copy(&mut read, &mut write).await.ok();
+    });
+    let pair = ProxyPair::new(echo, Protocol::Tcp).await;
+    let mut busy = TcpStream::connect(pair.listen).await.unwrap();
+    let mut idle = TcpStream::connect(pair.listen).await.unwrap();
+    for stream in [&mut busy, &mut idle] {
+        stream.write_u8(1).await.unwrap();
+        assert_eq!(stream.read_u8().await.unwrap(), 1);
+    }
+    drop_packets(&pair, "-A");
+    busy.write_u8(2).await.unwrap();
+    let during = timeout(PAUSE, busy.read_u8()).await;
+    assert!(during.is_err(), "{during:?}");
+    drop_packets(&pair, "-D");
+    idle.write_u8(2).await.unwrap();
+    for stream in [&mut busy, &mut idle] {
+        assert_eq!(
+            timeout(RECOVERY, stream.read_u8()).await.unwrap().unwrap(),
+            2
+        );
+    }
+}
+
+#[tokio::test]
+async fn unresponsive_sidecar_keeps_posts_while_gets_fail_over() {
+    if skip_unless_root() {
+        return;
+    }
+    isolate();
+    let application = echo_server();
+    let pair = ProxyPair::new(application, Protocol::Http1).await;
+    pair.cluster(|cluster| {
+        cluster.balancing = Balancing::RoundRobin;
+        cluster.connect_timeout = Duration::from_secs(2);
+    });
+    assert_eq!(get(pair.listen, "/").await.0, 200);
+    drop_packets(&pair, "-A");
+    let mut post = TcpStream::connect(pair.listen).await.unwrap();
+    post.write_all(b"POST / HTTP/1.1\r\nhost: a\r\n\r\n")
+        .await
+        .unwrap();
+    let mut waiting = tokio::spawn(get(pair.listen, "/"));
+    assert!(timeout(Duration::from_secs(1), &mut waiting).await.is_err());
+
+    let silent = endpoint(application, Some(pair.mesh.port()));
+    pair.endpoints(vec![silent, endpoint(echo_server(), None)]);
+    // Any request makes the balancer read the new endpoints.
+    let other = tokio::spawn(get(pair.listen, "/"));
+    for request in [waiting, other] {
+        assert_eq!(request.await.unwrap().0, 200);
+    }
+    for _ in 0..2 {
+        let request = "POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
+        assert!(
+            apps::send_raw(pair.listen, request)
+                .await
+                .starts_with("HTTP/1.1 200 ")
+        );
+    }
+    drop_packets(&pair, "-D");
+    let mut status = [0; 12];
+    timeout(RECOVERY, post.read_exact(&mut status))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+}
+
+/// Begins a response, and then hangs.
+async fn hang(mut stream: TcpStream) {
+    stream.read_exact(&mut [0; 24]).await.unwrap();
+    let settings = [frame(SETTINGS, 0, 0, &[]), frame(SETTINGS, 1, 0, &[])];
+    stream.write_all(&settings.concat()).await.unwrap();
+    while frames::next(&mut stream).await.unwrap().0 != HEADERS {}
+    // 200 is in HPACK's static table.
+    stream
+        .write_all(&frame(HEADERS, 0x4, 1, &[0x88]))
+        .await
+        .unwrap();
+    std::future::pending().await
+}
+
+/// Returns when a stream to a hung server fails.
+async fn stream_fails(sends_pings: bool) {
+    let pair = ProxyPair::new(apps::raw(hang), Protocol::Http2).await;
+    let stream = TcpStream::connect(pair.listen).await.unwrap();
+    let (mut client, mut connection) = h2::client::handshake(stream).await.unwrap();
+    let mut pings = connection.ping_pong().unwrap();
+    tokio::spawn(connection);
+    let (response, _) = client.send_request(grpc_request("/"), true).unwrap();
+    let mut body = response.await.unwrap().into_body();
+    while timeout(Duration::from_secs(2), body.data()).await.is_err() {
+        if sends_pings {
+            pings.ping(h2::Ping::opaque()).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn only_a_client_with_keepalive_notices_a_hung_server() {
+    let mut without_pings = std::pin::pin!(stream_fails(false));
+    tokio::select! {
+        noticed = timeout(3 * TEST_TIMEOUT, stream_fails(true)) => noticed.unwrap(),
+        () = &mut without_pings => panic!("a stream without keepalive failed"),
+    }
+    assert!(
+        timeout(Duration::from_secs(2), without_pings)
+            .await
+            .is_err()
+    );
+}

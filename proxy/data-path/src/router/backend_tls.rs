@@ -1,0 +1,109 @@
+//! A gateway's TLS to an endpoint whose Service has a `BackendTLSPolicy`. It runs inside an opaque
+//! connection, so a meshed endpoint is still reached over mTLS.
+
+use super::endpoint::{EndpointClient, OpaqueError};
+use crate::shared::WorkerContext;
+use futures_util::future::BoxFuture;
+use proxy_core::config::HttpLimits;
+use proxy_core::util::log_throttle::LogThrottle;
+use proxy_core::util::supervise::Tasks;
+use proxy_rules::snapshot::TlsOrigination;
+use proxy_wire::http::HttpClient;
+use proxy_wire::tcp::Stream;
+use proxy_wire::tls::ExternalTlsClient;
+use proxy_wire::transport::{Connection, Dial, DialError, Http2Pool, ServerKind};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use tokio_rustls::TlsStream;
+
+/// The HTTP client and the connector of one endpoint.
+#[derive(Debug)]
+pub(super) struct BackendTls {
+    pub(super) client: Arc<HttpClient>,
+    connector: Arc<BackendTlsConnector>,
+}
+
+#[derive(Debug)]
+struct BackendTlsConnector {
+    /// Opens the connections that carry TLS.
+    carrier: EndpointClient,
+    address: SocketAddr,
+    /// The TLS clients for HTTP/1 and for HTTP/2.
+    tls: [ExternalTlsClient; 2],
+    limits: HttpLimits,
+    tasks: Tasks,
+    log_throttle: LogThrottle<()>,
+}
+
+impl BackendTls {
+    pub(super) fn new(
+        settings: &TlsOrigination,
+        carrier: EndpointClient,
+        address: SocketAddr,
+        timeout: Duration,
+        shared: &WorkerContext,
+    ) -> Self {
+        let snapshots = shared.resolver.snapshots();
+        let tls = |is_http2| ExternalTlsClient::new(settings, is_http2).for_gateway(snapshots);
+        let connector = Arc::new(BackendTlsConnector {
+            carrier,
+            address,
+            tls: [false, true].map(tls),
+            limits: shared.limits,
+            tasks: shared.tasks.clone(),
+            log_throttle: LogThrottle::default(),
+        });
+        let http2 = Http2Pool::custom(connector.clone(), shared.limits, shared.tasks.clone());
+        let client = HttpClient::custom(connector.clone(), http2, timeout, shared.tasks.clone());
+        Self {
+            client: Arc::new(client),
+            connector,
+        }
+    }
+
+    /// Opens a connection for opaque bytes.
+    pub(super) async fn connect(&self, timeout: Duration) -> Result<Stream, OpaqueError> {
+        Ok(Dial::<Stream>::dial(&*self.connector, timeout).await?)
+    }
+}
+
+impl BackendTlsConnector {
+    async fn open(&self, is_http2: bool, timeout: Duration) -> Result<Stream, DialError> {
+        let carrier = self.carrier.connect(timeout, (None, None), || ()).await;
+        let carrier = carrier.map_err(|error| DialError::Backend(error.to_string()))?;
+        let (address, host) = (self.address, self.address.ip().to_string());
+        let client = &self.tls[usize::from(is_http2)];
+        match client.handshake(&host, carrier.into_io(), timeout).await {
+            Ok(tls) => Ok(Stream::new(TlsStream::Client(tls))),
+            Err(cause) => {
+                if self.log_throttle.should_log((), Instant::now()) {
+                    tracing::warn!(%address, %cause, "cannot establish TLS with a backend; check its BackendTLSPolicy");
+                }
+                Err(DialError::Tls { address, cause })
+            }
+        }
+    }
+
+    async fn open_http2(&self, timeout: Duration) -> Result<Arc<Connection>, DialError> {
+        let io = self.open(true, timeout).await?.into_io();
+        let opened = Connection::open(io, ServerKind::Other, &self.limits, &self.tasks).await;
+        opened.map_err(|error| DialError::Http2 {
+            address: self.address,
+            reason: error.to_string(),
+        })
+    }
+}
+
+impl Dial<Stream> for BackendTlsConnector {
+    fn dial(&self, timeout: Duration) -> BoxFuture<'_, Result<Stream, DialError>> {
+        Box::pin(self.open(false, timeout))
+    }
+}
+
+impl Dial<Arc<Connection>> for BackendTlsConnector {
+    fn dial(&self, timeout: Duration) -> BoxFuture<'_, Result<Arc<Connection>, DialError>> {
+        Box::pin(self.open_http2(timeout))
+    }
+}

@@ -1,0 +1,229 @@
+//! The per-endpoint client: sends requests and opens connections over the endpoint's transport.
+
+use super::backend_tls::BackendTls;
+use super::external::ExternalClient;
+use super::gateway::GatewayBackend;
+use crate::shared::WorkerContext;
+use http::{HeaderValue, Response};
+use proxy_core::telemetry::metrics::LocalityLoad;
+use proxy_core::util::dns_client::DialledAddress;
+use proxy_core::util::net::{ConnectError, Dialer};
+use proxy_rules::snapshot::{Endpoint, MeshProtocol};
+use proxy_wire::http::{
+    Body, BoxedRequest, ConnectionAuth, ExchangeError, Failure, HttpClient, TunnelError, exchange,
+    tunnel,
+};
+use proxy_wire::tcp::Stream;
+use proxy_wire::tls::Alpn;
+use proxy_wire::transport::{DialError, Http2Pool, MtlsConnector};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio_rustls::TlsStream;
+
+/// The transport and load counters of one endpoint.
+#[derive(Debug)]
+pub(super) struct EndpointClient {
+    transport: EndpointTransport,
+    /// The counters of the locality that the endpoint had when it was added.
+    pub(super) load: Arc<LocalityLoad>,
+    /// Set if this proxy is a gateway.
+    pub(super) gateway: Option<Box<GatewayBackend>>,
+    /// Whether the endpoint is in a peered mesh, to whose controllers its sidecar reports.
+    is_remote: bool,
+}
+
+/// How an endpoint is reached.
+#[derive(Debug)]
+enum EndpointTransport {
+    /// Over `maille/1`, never in plaintext.
+    Mesh {
+        peer: Arc<Http2Pool>,
+        /// The value of `maille-port`.
+        port: HeaderValue,
+        tasks: proxy_core::util::supervise::Tasks,
+        /// The tunnelled client for connection-based authentication. Created lazily, because few
+        /// need it.
+        pinned_client: OnceLock<Arc<HttpClient>>,
+    },
+    /// Over mTLS in the application's protocol, for Envoy or a proxyless gRPC application. Each
+    /// opaque connection is one TLS connection.
+    Interop {
+        client: Arc<HttpClient>,
+        opaque: Box<MtlsConnector>,
+    },
+    /// In plaintext, for an endpoint outside the mesh.
+    Plain(Arc<HttpClient>),
+    /// By DNS name, for an external service.
+    External(Box<ExternalClient>),
+}
+
+/// The reason why an opaque connection could not be opened.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OpaqueError {
+    #[error(transparent)]
+    Dial(#[from] DialError),
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    #[error(transparent)]
+    Tunnel(#[from] TunnelError),
+    #[error("the client disconnected")]
+    Client(#[from] std::io::Error),
+    #[error("{0}")]
+    Unavailable(&'static str),
+}
+
+impl EndpointClient {
+    pub(super) fn new(
+        endpoint: &Endpoint,
+        connect_timeout: Duration,
+        shared: &WorkerContext,
+        load: Arc<LocalityLoad>,
+    ) -> Self {
+        Self {
+            transport: EndpointTransport::new(endpoint, connect_timeout, shared),
+            load,
+            gateway: None,
+            is_remote: endpoint.is_remote(),
+        }
+    }
+
+    pub(super) fn external(client: ExternalClient, load: Arc<LocalityLoad>) -> Self {
+        Self {
+            transport: EndpointTransport::External(Box::new(client)),
+            load,
+            gateway: None,
+            is_remote: false,
+        }
+    }
+
+    /// Returns the TLS that a `BackendTLSPolicy` requires of a gateway.
+    pub(super) fn backend_tls(&self) -> Option<&BackendTls> {
+        self.gateway.as_ref()?.tls.as_ref()
+    }
+
+    /// Sends a request. See [`exchange`] for the callbacks.
+    pub(super) async fn exchange<Q>(
+        &self,
+        mut request: BoxedRequest,
+        timeout: Duration,
+        queue: impl Fn() -> Result<Q, Failure>,
+        may_fail_over: impl Fn() -> bool,
+    ) -> Result<Response<Body>, ExchangeError> {
+        if let Some(backend) = &self.gateway {
+            backend.convert(&mut request);
+        }
+        if let Some(tls) = self.backend_tls() {
+            // Boxed, so that it takes no space in the tasks of other requests.
+            return Box::pin(tls.client.exchange(request, queue)).await;
+        }
+        match &self.transport {
+            EndpointTransport::Mesh {
+                peer,
+                port,
+                tasks,
+                pinned_client,
+            } => {
+                if request.extensions().get::<ConnectionAuth>().is_none() {
+                    let port = Some(port);
+                    return exchange(peer, timeout, tasks, port, request, queue, may_fail_over)
+                        .await;
+                }
+                // The peer's proxy cannot tell that two streams are from one client, but it treats
+                // a tunnel as one client connection.
+                let client = pinned_client.get_or_init(|| {
+                    let (peer, port) = (peer.clone(), port.clone());
+                    Arc::new(HttpClient::tunnelled(peer, port, timeout, tasks.clone()))
+                });
+                client.exchange(request, queue).await
+            }
+            EndpointTransport::Interop { client, .. } | EndpointTransport::Plain(client) => {
+                client.exchange(request, queue).await
+            }
+            // Boxed, so that it takes no space in the tasks of other requests.
+            EndpointTransport::External(client) => Box::pin(client.exchange(request, queue)).await,
+        }
+    }
+
+    /// Returns whether requests go to a native sidecar of this mesh, of any release.
+    pub(super) fn is_native_sidecar(&self) -> bool {
+        matches!(self.transport, EndpointTransport::Mesh { .. })
+            && self.backend_tls().is_none()
+            && !self.is_remote
+    }
+
+    /// Returns whether the endpoint was last reached at a sidecar that reports its inbound traffic.
+    pub(super) fn reports_traffic(&self) -> bool {
+        matches!(&self.transport, EndpointTransport::Mesh { peer, .. } if peer.is_current_sidecar())
+            && self.is_native_sidecar()
+    }
+
+    /// Returns whether the client's authenticated connection goes to this endpoint.
+    pub(super) fn has_pinned_connection(&self, auth: &ConnectionAuth) -> bool {
+        let client = match &self.transport {
+            EndpointTransport::Mesh { pinned_client, .. } => pinned_client.get(),
+            EndpointTransport::Interop { client, .. } | EndpointTransport::Plain(client) => {
+                Some(client)
+            }
+            // It is the only endpoint of its cluster.
+            EndpointTransport::External(_) => None,
+        };
+        let client = self.backend_tls().map(|tls| &tls.client).or(client);
+        client.is_some_and(|client| client.has_pinned_connection(auth))
+    }
+
+    /// Opens an opaque connection. Calls `on_connected` once the proxy of a meshed endpoint is
+    /// connected. `host` and `dialled` are the external host that the client asked for.
+    pub(super) async fn connect(
+        &self,
+        timeout: Duration,
+        (host, dialled): (Option<Arc<str>>, Option<&DialledAddress>),
+        on_connected: impl FnOnce(),
+    ) -> Result<Stream, OpaqueError> {
+        match &self.transport {
+            EndpointTransport::Plain(client) => Ok(Stream::new(client.connect().await?)),
+            EndpointTransport::External(client) => {
+                Box::pin(client.connect(host, dialled.copied())).await
+            }
+            EndpointTransport::Interop { opaque, .. } => {
+                let (tls, _) = opaque.dial(timeout).await?;
+                on_connected();
+                Ok(Stream::new(TlsStream::Client(tls)))
+            }
+            EndpointTransport::Mesh { peer, port, .. } => {
+                let opened = tunnel(peer, port, timeout, on_connected).await?;
+                Ok(Stream::new(opened))
+            }
+        }
+    }
+}
+
+impl EndpointTransport {
+    fn new(endpoint: &Endpoint, connect_timeout: Duration, shared: &WorkerContext) -> Self {
+        let (tasks, metrics) = (shared.tasks.clone(), shared.metrics.clone());
+        let Some(address) = &endpoint.mesh else {
+            let dialer = Dialer::new(vec![endpoint.address]);
+            let client = HttpClient::new(dialer, connect_timeout, shared.limits, tasks);
+            return Self::Plain(Arc::new(client));
+        };
+        let connector = |alpn| {
+            let (tls_context, metrics) = (shared.tls_context.clone(), metrics.clone());
+            MtlsConnector::new(endpoint.address, address, alpn, tls_context, metrics)
+        };
+        match address.protocol {
+            MeshProtocol::Native => Self::Mesh {
+                peer: Http2Pool::mtls(connector(Alpn::Native), shared.limits, tasks.clone()),
+                port: HeaderValue::from(endpoint.address.port()),
+                tasks,
+                pinned_client: OnceLock::new(),
+            },
+            MeshProtocol::Plain => {
+                let connectors = (connector(Alpn::Http1), connector(Alpn::Http2));
+                let client = HttpClient::mtls(connectors, connect_timeout, shared.limits, tasks);
+                Self::Interop {
+                    client: Arc::new(client),
+                    opaque: Box::new(connector(Alpn::Opaque)),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! Retries by the route's policy and within the cluster's retry budget, and failover of requests
+//! that an endpoint has not processed.
+
+use super::Router;
+use super::attempt::{Attempt, AttemptLimits, ReplayableRequest, is_success, send_attempt};
+use super::clusters::{ClusterBalancer, TriedEndpoints};
+use super::destination::{BoundBackend, Destination};
+use super::endpoint::EndpointClient;
+use super::retry_policy::{is_retriable_grpc_status, should_retry};
+use super::session::SessionEndpoint;
+use super::spans::{end_attempt_span, start_attempt_span};
+use crate::balance::EndpointLease;
+use http::Response;
+use proxy_core::telemetry::record::Record;
+use proxy_rules::snapshot::{Forward, RetryPolicy};
+use proxy_wire::http::{
+    Body, BoxedRequest, ConnectionAuth, ExchangeError, Failure, grpc_status, is_grpc,
+};
+use std::pin::pin;
+use tokio::time::{Instant, timeout_at};
+use xds_api::backoff::Backoff;
+
+/// The number of endpoints that one attempt may fail over to while the request is unprocessed.
+const MAX_FAILOVER_ENDPOINTS: usize = 3;
+
+/// A response, with the attempt that produced it.
+type AttemptResponse = (Response<Body>, Attempt);
+
+/// Sends one request to the endpoints of its backend.
+pub(super) struct RequestSender<'a> {
+    pub(super) router: &'a Router,
+    pub(super) destination: &'a Destination,
+    pub(super) forward: &'a Forward,
+    pub(super) backend: &'a BoundBackend,
+    pub(super) cluster: &'a ClusterBalancer,
+    /// The key for consistent hashing.
+    pub(super) key: u64,
+    /// The endpoint of the request's session, which gets the first attempt.
+    pub(super) session: Option<SessionEndpoint>,
+    pub(super) deadline: Option<Instant>,
+}
+
+impl RequestSender<'_> {
+    /// Makes attempts until there is a response to return or the deadline passes.
+    pub(super) async fn send(
+        &self,
+        request: &ReplayableRequest,
+        record: &mut Record,
+    ) -> Result<AttemptResponse, Failure> {
+        let sending = pin!(self.send_with_retries(request, record));
+        let result = match self.deadline {
+            None => sending.await,
+            Some(deadline) => timeout_at(deadline, sending)
+                .await
+                .map_err(|_| Failure::Timeout)?,
+        };
+        if let Err(Failure::NoEndpoint | Failure::Injected(_)) = result {
+            // There is no endpoint to count the request for.
+            self.backend.load.record_drop();
+        }
+        request.release();
+        result
+    }
+
+    async fn send_with_retries(
+        &self,
+        original: &ReplayableRequest,
+        record: &mut Record,
+    ) -> Result<AttemptResponse, Failure> {
+        let policy = &self.forward.retry;
+        // An upgrade that a server has processed is not retried, and has no per-try timeout.
+        let upgrade = original.is_upgrade();
+        // An authenticated client is known to only one endpoint, and a Kerberos ticket cannot be
+        // replayed.
+        let no_retry = upgrade || original.parts.extensions.get::<ConnectionAuth>().is_some();
+        let no_retry = no_retry || (policy.safe_only && !original.parts.method.is_safe());
+        let max_retries = if no_retry { 0 } else { policy.max_retries };
+        let per_try_timeout = policy.per_try_timeout.filter(|_| !upgrade);
+        let mut tried = TriedEndpoints::new();
+        let mut retries = 0;
+        let mut permit = None;
+        let mut backoff = Backoff::jittered(policy.backoff_base, policy.backoff_max);
+        let mut request = original.request();
+        loop {
+            let mut limits = AttemptLimits {
+                timeout: per_try_timeout,
+                deadline: self.deadline,
+                may_fail_over: retries < max_retries
+                    && should_retry::<()>(policy, &Err(Failure::Reset)),
+            };
+            let injected = match &self.forward.faults {
+                // Boxed, so that it takes no space in the tasks of other routes.
+                Some(faults) => Box::pin(self.inject_faults(faults, &mut limits, record)).await,
+                None => None,
+            };
+            let (mut result, attempt) = if let Some(failure) = injected {
+                (Err(failure), None)
+            } else {
+                let sending =
+                    self.send_with_failover(request, original, &mut tried, limits, record);
+                let (result, attempt) = sending.await?;
+                (result, Some(attempt))
+            };
+            let retriable = should_retry(policy, &result)
+                || (max_retries > 0 && has_retriable_trailers(policy, &mut result));
+            if retries > 0 && !retriable && result.as_ref().is_ok_and(is_success) {
+                self.count_retry("succeeded");
+            }
+            // The previous retry has ended, so return its permit to the retry budget.
+            drop(permit.take());
+            let has_passed = |deadline| deadline <= Instant::now();
+            if retries >= max_retries || !retriable || self.deadline.is_some_and(has_passed) {
+                return final_result(result, attempt);
+            }
+            if !original.is_replayable() {
+                self.count_retry("body_too_large");
+                return final_result(result, attempt);
+            }
+            permit = self.cluster.try_retry();
+            if permit.is_none() {
+                self.count_retry("refused_by_budget");
+                return final_result(result, attempt);
+            }
+            self.count_retry("sent");
+            retries += 1;
+            tried.extend(attempt.as_ref().map(|attempt| attempt.lease.state.clone()));
+            drop((result, attempt));
+            // Do this before the backoff, or the old attempt would keep reading the body and
+            // overflow the buffer.
+            request = original.request();
+            tokio::time::sleep(backoff.next_delay().max(policy.backoff_min)).await;
+        }
+    }
+
+    /// Makes one attempt. An unsent or unprocessed request fails over to another endpoint, whatever
+    /// the retry policy says. If there is none, a request whose connection closed before processing
+    /// is resent once to the same endpoint. The outer error means that there is no endpoint.
+    async fn send_with_failover(
+        &self,
+        mut request: BoxedRequest,
+        original: &ReplayableRequest,
+        tried: &mut TriedEndpoints,
+        limits: AttemptLimits,
+        record: &mut Record,
+    ) -> Result<(Result<Response<Body>, Failure>, Attempt), Failure> {
+        let Self {
+            router,
+            destination,
+            backend,
+            cluster,
+            ..
+        } = *self;
+        let auth = original.parts.extensions.get::<ConnectionAuth>();
+        let mut remaining = MAX_FAILOVER_ENDPOINTS;
+        let (mut resent, mut refreshed) = (false, false);
+        loop {
+            let lease = self.pick(auth, tried).ok_or(Failure::NoEndpoint)?;
+            record.attempt(&lease.state.endpoint);
+            // The first attempt at an endpoint has yet to learn which release it runs.
+            record.is_reported_by_server = lease.state.data.is_native_sidecar();
+            request.body_mut().track(record, &router.shared.traffic);
+            start_attempt_span(record, &mut request);
+            let sending = send_attempt(cluster, lease, request, limits, Some(original));
+            let (mut result, attempt) = sending.await;
+            record.is_reported_by_server = attempt.lease.state.data.reports_traffic();
+            end_attempt_span(record, &mut result);
+            let result = match result {
+                Err(ExchangeError::Failed(failure))
+                    if failure.is_safe_to_retry() && original.is_replayable() =>
+                {
+                    Err(ExchangeError::Unsent(original.request(), failure))
+                }
+                result => result,
+            };
+            match result {
+                Err(ExchangeError::Unsent(unsent, failure)) if failure.is_endpoint_failure() => {
+                    router.revalidate(destination);
+                    tried.push(attempt.lease.state.clone());
+                    remaining -= 1;
+                    if remaining == 0 || !cluster.has_other(tried) {
+                        let resend = failure == Failure::Unprocessed && !resent;
+                        resent |= resend;
+                        if !resend {
+                            let already_refreshed = std::mem::replace(&mut refreshed, true);
+                            if already_refreshed
+                                || !router.refresh_endpoints(destination, backend, tried).await
+                            {
+                                return Ok((Err(failure), attempt));
+                            }
+                        }
+                        remaining = MAX_FAILOVER_ENDPOINTS;
+                    }
+                    request = unsent;
+                }
+                result => return Ok((result.map_err(|error| error.failure()), attempt)),
+            }
+        }
+    }
+
+    fn count_retry(&self, outcome: &'static str) {
+        let metrics = &self.router.shared.metrics;
+        metrics.retries(&self.destination.name, outcome).inc();
+    }
+
+    /// Picks an endpoint. Prefers the one that the client's authenticated connection is pinned to,
+    /// and then that of its session.
+    fn pick(
+        &self,
+        auth: Option<&ConnectionAuth>,
+        tried: &TriedEndpoints,
+    ) -> Option<EndpointLease<EndpointClient>> {
+        let cluster = self.cluster;
+        let pinned =
+            auth.and_then(|auth| cluster.find(|client| client.has_pinned_connection(auth)));
+        match pinned.or_else(|| self.session.clone().filter(|_| tried.is_empty())) {
+            Some(endpoint) => Some(EndpointLease::new(endpoint, Instant::now())),
+            None => cluster.pick(Instant::now(), self.key, tried),
+        }
+    }
+}
+
+/// Pairs the last response with its attempt. Only an injected failure has no attempt.
+fn final_result(
+    result: Result<Response<Body>, Failure>,
+    attempt: Option<Attempt>,
+) -> Result<AttemptResponse, Failure> {
+    Ok((result?, attempt.ok_or(Failure::NoEndpoint)?))
+}
+
+/// Returns whether a gRPC response without messages has a retriable status in its trailers. Servers
+/// that send custom headers put the status there.
+fn has_retriable_trailers(
+    policy: &RetryPolicy,
+    result: &mut Result<Response<Body>, Failure>,
+) -> bool {
+    let trailers = match result {
+        Ok(response) if is_grpc(response.headers()) => response.body_mut().peek_trailers(),
+        _ => None,
+    };
+    let status = trailers.and_then(grpc_status);
+    status.is_some_and(|status| is_retriable_grpc_status(&policy.on, status))
+}

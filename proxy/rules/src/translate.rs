@@ -1,0 +1,74 @@
+//! Translates native dialect xDS resources into snapshot types. Validation is strict: an
+//! unsupported field is rejected by name, so that the NACK identifies it.
+
+mod auth;
+mod cluster;
+mod egress;
+mod endpoints;
+mod gateway;
+mod unsupported;
+mod inbound;
+mod jwt;
+mod listener;
+mod rate_limit;
+mod route;
+mod secret;
+mod strict;
+#[cfg(test)]
+mod tests;
+
+pub use gateway::translate_gateway;
+pub(crate) use strict::ValidationError;
+
+use crate::snapshot::{
+    Cluster, Endpoints, Gateway, Host, InboundResource, Listener, Roots, Routes, Shard,
+};
+use bytes::Bytes;
+use std::sync::Arc;
+use xds_api::type_url::TypeUrl;
+
+/// A translated resource.
+#[derive(Debug, Clone)]
+pub enum ResourceValue {
+    Inbound(Arc<InboundResource>),
+    Host(Arc<Host>),
+    Listener(Arc<Listener>),
+    Routes(Arc<Routes>),
+    Cluster(Arc<Cluster>),
+    Endpoints(Arc<Endpoints>),
+    Roots(Arc<Roots>),
+    Gateway(Arc<Gateway>),
+    Shard(Arc<Shard>),
+}
+
+/// Decodes and validates one resource.
+pub fn translate(
+    kind: TypeUrl,
+    name: &Arc<str>,
+    body: &Bytes,
+) -> Result<ResourceValue, ValidationError> {
+    let body = body.clone();
+    Ok(match kind {
+        TypeUrl::Listener if name.starts_with("in/") => {
+            ResourceValue::Inbound(inbound::translate(name, body)?.into())
+        }
+        TypeUrl::Listener if name.starts_with("host/") => {
+            ResourceValue::Host(listener::host(name, body)?.into())
+        }
+        TypeUrl::Listener if name.starts_with("out/") => {
+            ResourceValue::Listener(listener::outbound(name, body)?.into())
+        }
+        TypeUrl::Listener => {
+            let text = "a listener name must start with `in/`, `host/` or `out/`";
+            return Err(ValidationError::new(text));
+        }
+        TypeUrl::Route => ResourceValue::Routes(route::translate(name, body)?.into()),
+        TypeUrl::Cluster => ResourceValue::Cluster(cluster::translate(name, body)?.into()),
+        TypeUrl::Endpoints => ResourceValue::Endpoints(endpoints::translate(name, body)?.into()),
+        TypeUrl::Secret => ResourceValue::Roots(secret::translate(name, body)?.into()),
+        TypeUrl::Extension => {
+            let text = "extension configs are only for Envoy; this proxy did not request one";
+            return Err(ValidationError::new(text));
+        }
+    })
+}

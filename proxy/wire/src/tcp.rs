@@ -1,0 +1,11 @@
+//! Byte streams over any transport, and the relay between two of them.
+
+mod first_line;
+mod relay;
+mod stream;
+mod transport;
+
+pub use first_line::{FirstLine, HiddenRequest};
+pub use relay::relay;
+pub(crate) use stream::LINGER;
+pub use stream::Stream;

@@ -1,0 +1,291 @@
+//! The client side of one HTTP/2 connection.
+
+use super::batch::batch_writes;
+use super::driver::Driver;
+use super::flow_control::{MESH_WINDOWS, UnreadBytes, WindowTuner};
+use super::keepalive::{ClientPings, PingWatch};
+use super::liveness::Activity;
+use super::receive::RecvBody;
+use super::{
+    CONNECTION_WINDOW, IDLE_TIMEOUT, MAX_APPLICATION_FRAME_SIZE, MAX_FRAME_SIZE, MAX_STREAMS,
+    SEND_BUFFER, SMALL_FRAME_BUDGET, STREAM_WINDOW, max_header_list_size,
+};
+use crate::tls::Revision;
+use bytes::Bytes;
+use h2::RecvStream;
+use h2::client::SendRequest;
+use parking_lot::Mutex;
+use proxy_core::config::HttpLimits;
+use proxy_core::util::supervise::Tasks;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// The stream limit until the server's SETTINGS arrive. A server refuses streams over its limit,
+/// which is rarely lower than this (RFC 9113 §6.5.2).
+const INITIAL_MAX_STREAMS: usize = 100;
+
+/// The kind of server on a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServerKind {
+    /// A sidecar.
+    Proxy(Revision),
+    /// An application, or an Envoy.
+    Other,
+}
+
+/// One connection. Streams are opened through leases, which count them.
+#[derive(Debug)]
+pub struct Connection {
+    send: SendRequest<Bytes>,
+    server: ServerKind,
+    state: Mutex<LoadState>,
+    unread: Arc<UnreadBytes>,
+    reads: Arc<Reads>,
+    /// Notified at each tick while the server is unresponsive.
+    silence: Notify,
+}
+
+#[derive(Debug)]
+struct LoadState {
+    streams: u32,
+    /// No further stream may be opened.
+    closed: bool,
+    /// No stream may be opened until the server responds again.
+    silent: bool,
+    idle_since: Instant,
+    clients: PingWatch,
+}
+
+/// The fields of [`Activity`] that a read changes.
+#[derive(Debug, Default)]
+struct Reads {
+    received: AtomicBool,
+    awaits_server: AtomicBool,
+}
+
+/// A reservation of one stream on a connection, released on drop.
+#[derive(Debug)]
+pub struct StreamLease {
+    connection: Arc<Connection>,
+}
+
+impl Connection {
+    /// Performs the HTTP/2 handshake on `io`, and spawns the connection's driver task.
+    pub async fn open<I>(
+        io: I,
+        server: ServerKind,
+        limits: &HttpLimits,
+        tasks: &Tasks,
+    ) -> Result<Arc<Self>, h2::Error>
+    where
+        I: AsyncRead + AsyncWrite + Unpin + std::marker::Send + 'static,
+    {
+        let (unread, reads) = (Arc::<UnreadBytes>::default(), Arc::<Reads>::default());
+        let io = unread.count_reads(io, {
+            let reads = reads.clone();
+            move |_| {
+                reads.received.store(true, Ordering::Relaxed);
+                reads.awaits_server.store(false, Ordering::Relaxed);
+            }
+        });
+        let (io, flusher) = batch_writes(io);
+        let mut builder = h2::client::Builder::new();
+        match server {
+            ServerKind::Proxy(_) => builder.max_frame_size(MAX_FRAME_SIZE),
+            ServerKind::Other => builder
+                .initial_max_send_streams(INITIAL_MAX_STREAMS)
+                .max_frame_size(MAX_APPLICATION_FRAME_SIZE),
+        };
+        let (send, http2) = builder
+            .initial_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_header_list_size(max_header_list_size(limits, server != ServerKind::Other))
+            .max_send_buffer_size(SEND_BUFFER)
+            .data_frame_budget(SMALL_FRAME_BUDGET)
+            // `h2` counts these resets over the connection's lifetime, which may be months.
+            .max_local_error_reset_streams(None)
+            .enable_push(false)
+            .handshake(io)
+            .await?;
+        let windows = WindowTuner::new(&MESH_WINDOWS, unread.clone());
+        let connection = Arc::new(Self {
+            send,
+            server,
+            state: Mutex::new(LoadState {
+                streams: 0,
+                closed: false,
+                silent: false,
+                idle_since: Instant::now(),
+                clients: PingWatch::default(),
+            }),
+            unread,
+            reads,
+            silence: Notify::new(),
+        });
+        let driver = Driver::new(http2, Arc::downgrade(&connection), server, windows);
+        tasks.spawn(driver.run(flusher));
+        Ok(connection)
+    }
+
+    /// Reserves a stream, unless the connection is full, closing or unresponsive.
+    pub(crate) fn lease(self: &Arc<Self>) -> Option<StreamLease> {
+        let mut state = self.state();
+        let limit = usize::try_from(MAX_STREAMS)
+            .unwrap_or(usize::MAX)
+            .min(self.send.current_max_send_streams());
+        let is_full = usize::try_from(state.streams).unwrap_or(usize::MAX) >= limit;
+        // A read makes the connection usable again before the next tick.
+        let is_silent = state.silent && !self.reads.received.load(Ordering::Relaxed);
+        if state.closed || is_full || is_silent {
+            return None;
+        }
+        state.streams += 1;
+        self.reads.awaits_server.store(true, Ordering::Relaxed);
+        Some(StreamLease {
+            connection: self.clone(),
+        })
+    }
+
+    /// Stops new streams from being opened. Existing streams continue.
+    pub(crate) fn close(&self) {
+        self.state().closed = true;
+    }
+
+    /// Returns whether the connection is closed to new streams.
+    pub(crate) fn closed(&self) -> bool {
+        self.state().closed
+    }
+
+    /// Closes the connection if it has had no stream for a while, and returns whether it did.
+    pub(super) fn close_if_idle(&self) -> bool {
+        let mut state = self.state();
+        let is_idle = state.streams == 0 && state.idle_since.elapsed() >= IDLE_TIMEOUT;
+        state.closed |= is_idle;
+        is_idle
+    }
+
+    pub(super) fn server(&self) -> ServerKind {
+        self.server
+    }
+
+    /// Returns the activity since the last call.
+    pub(super) fn take_activity(&self) -> Activity {
+        let mut state = self.state();
+        Activity {
+            received: self.reads.received.swap(false, Ordering::Relaxed),
+            awaits_server: self.reads.awaits_server.load(Ordering::Relaxed),
+            client_pinged: state.clients.take_pinged() && state.streams > 0,
+        }
+    }
+
+    pub(super) fn set_silent(&self, silent: bool) {
+        self.state().silent = silent;
+        if silent {
+            self.silence.notify_waiters();
+        }
+    }
+
+    fn state(&self) -> parking_lot::MutexGuard<'_, LoadState> {
+        self.state.lock()
+    }
+}
+
+impl StreamLease {
+    /// Returns the handle for opening the stream.
+    pub(crate) fn send(&self) -> SendRequest<Bytes> {
+        self.connection.send.clone()
+    }
+
+    /// Wraps the receiving half of the opened stream.
+    pub(crate) fn receive(&self, stream: RecvStream) -> RecvBody {
+        RecvBody::new(stream, &self.connection.unread)
+    }
+
+    /// Returns the kind of server.
+    pub(crate) fn server(&self) -> ServerKind {
+        self.connection.server
+    }
+
+    /// Makes the connection probe its server whenever this client pings.
+    pub(crate) fn follow_pings(&self, client: &ClientPings) {
+        self.connection.state().clients.insert(client);
+    }
+
+    /// Completes within a second while the server does not respond to probes.
+    pub(crate) async fn silent(&self) {
+        self.connection.silence.notified().await;
+    }
+
+    /// Marks the connection as closing, so that other requests do not use it.
+    pub(crate) fn close(&self) {
+        self.connection.close();
+    }
+}
+
+impl Drop for StreamLease {
+    fn drop(&mut self) {
+        let mut state = self.connection.state();
+        state.streams -= 1;
+        if state.streams == 0 {
+            state.idle_since = Instant::now();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use proxy_core::testing::eventually;
+    use proxy_core::util::supervise;
+    use std::io;
+    use std::pin::Pin;
+    use std::task::{Context, Poll};
+    use tokio::io::{AsyncReadExt, DuplexStream, ReadBuf};
+
+    /// Returns a lease on a new connection, and the server's side after the preface.
+    async fn connect(server: ServerKind) -> (StreamLease, DuplexStream) {
+        let (client_io, mut server_io) = tokio::io::duplex(64 * 1024);
+        let (tasks, _) = supervise::tasks();
+        let connection = Connection::open(client_io, server, &HttpLimits::default(), &tasks)
+            .await
+            .unwrap();
+        server_io.read_exact(&mut [0; 24]).await.unwrap();
+        (connection.lease().unwrap(), server_io)
+    }
+
+    #[tokio::test]
+    async fn streams_are_limited_until_the_server_sends_settings() {
+        let (first, _application) = connect(ServerKind::Other).await;
+        let others = std::iter::from_fn(|| first.connection.lease());
+        assert_eq!(others.collect::<Vec<_>>().len(), INITIAL_MAX_STREAMS - 1);
+    }
+
+    /// A reader that panics inside `h2`.
+    struct Panicking;
+
+    impl AsyncRead for Panicking {
+        fn poll_read(
+            self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+            _: &mut ReadBuf<'_>,
+        ) -> Poll<io::Result<()>> {
+            panic!("on purpose")
+        }
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_closed_after_its_task_panics() {
+        let io = tokio::io::join(Panicking, tokio::io::sink());
+        let (tasks, _) = supervise::tasks();
+        let connection = Connection::open(io, ServerKind::Other, &HttpLimits::default(), &tasks)
+            .await
+            .unwrap();
+        let closed = || connection.closed().then_some(());
+        eventually("the connection to close", closed).await;
+        assert!(connection.lease().is_none());
+    }
+}

@@ -1,0 +1,176 @@
+//! Detects the keepalive pings of an HTTP/2 client.
+//!
+//! `h2` acknowledges a PING automatically, so the client cannot tell whether its server still
+//! responds. The connections that carry the client's streams therefore probe the server when the
+//! client pings.
+
+use super::server::ClientKind;
+use crate::tls::Revision;
+use foldhash::fast::RandomState;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::Instant;
+use tokio_util::io::{InspectReader, InspectWriter};
+
+/// The length of the client preface (RFC 9113 §3.4).
+pub(super) const PREFACE: usize = 24;
+pub(super) const FRAME_HEADER: usize = 9;
+const PING: u8 = 0x6;
+const ACK: u8 = 0x1;
+/// A ping is a keepalive only if the client has been sent nothing for this long. gRPC also pings
+/// when data arrives, to measure bandwidth.
+const QUIET_PERIOD: Duration = Duration::from_millis(500);
+
+/// Finds the PING frames in the bytes that a client sends.
+#[derive(Debug)]
+pub struct PingScanner {
+    /// The number of bytes before the next frame header.
+    skip: usize,
+    header: [u8; FRAME_HEADER],
+    filled: usize,
+}
+
+impl Default for PingScanner {
+    fn default() -> Self {
+        Self {
+            skip: PREFACE,
+            header: [0; FRAME_HEADER],
+            filled: 0,
+        }
+    }
+}
+
+impl PingScanner {
+    /// Scans the next bytes of the connection, and returns the number of pings in them.
+    pub fn scan(&mut self, bytes: &[u8]) -> u32 {
+        self.count_frames(bytes, |kind, flags| kind == PING && flags & ACK == 0)
+    }
+
+    /// Like [`Self::scan`], but counts the frames whose type and flags satisfy `is_counted`.
+    pub fn count_frames(&mut self, mut bytes: &[u8], is_counted: impl Fn(u8, u8) -> bool) -> u32 {
+        let mut frames = 0;
+        loop {
+            let skipped = self.skip.min(bytes.len());
+            self.skip -= skipped;
+            let count = (FRAME_HEADER - self.filled).min(bytes.len() - skipped);
+            let (part, rest) = bytes[skipped..].split_at(count);
+            self.header[self.filled..][..count].copy_from_slice(part);
+            self.filled += count;
+            if self.filled < FRAME_HEADER {
+                return frames;
+            }
+            let [high, middle, low, kind, flags, ..] = self.header;
+            frames += u32::from(is_counted(kind, flags));
+            self.skip = u32::from_be_bytes([0, high, middle, low]) as usize;
+            (self.filled, bytes) = (0, rest);
+        }
+    }
+}
+
+/// The number of pings on one client connection. Each of its requests has it as an extension.
+#[derive(Debug, Clone, Default)]
+pub struct ClientPings(Arc<AtomicU32>);
+
+impl ClientPings {
+    /// Counts the keepalive pings that `client` sends on `io`.
+    pub(super) fn observe<I>(
+        &self,
+        io: I,
+        client: ClientKind,
+    ) -> impl AsyncRead + AsyncWrite + Unpin + use<I>
+    where
+        I: AsyncRead + AsyncWrite + Unpin,
+    {
+        let last_write = Arc::new(Mutex::new(Instant::now()));
+        let written = last_write.clone();
+        let io = InspectWriter::new(io, move |_| {
+            if !matches!(client, ClientKind::Proxy(_)) {
+                *written.lock() = Instant::now();
+            }
+        });
+        let (count, mut scanner) = (self.0.clone(), PingScanner::default());
+        InspectReader::new(io, move |bytes| {
+            let is_keepalive = || match client {
+                // A sidecar of the first release pings on its own behalf.
+                ClientKind::Proxy(revision) => revision == Revision::Current,
+                ClientKind::Workload | ClientKind::Unknown | ClientKind::Edge => {
+                    let last_write = last_write.lock();
+                    last_write.elapsed() >= QUIET_PERIOD
+                }
+            };
+            if scanner.scan(bytes) > 0 && is_keepalive() {
+                count.fetch_add(1, Ordering::Relaxed);
+            }
+        })
+    }
+}
+
+/// The clients that have used one connection to a server, each with its last known ping count.
+#[derive(Debug, Default)]
+pub(super) struct PingWatch(HashMap<usize, (Weak<AtomicU32>, u32), RandomState>);
+
+impl PingWatch {
+    pub(super) fn insert(&mut self, client: &ClientPings) {
+        let entry = self.0.entry(Arc::as_ptr(&client.0).addr());
+        entry.or_insert_with(|| (Arc::downgrade(&client.0), client.0.load(Ordering::Relaxed)));
+    }
+
+    /// Returns whether a client has pinged since the last call, and evicts disconnected clients.
+    pub(super) fn take_pinged(&mut self) -> bool {
+        let mut pinged = false;
+        self.0.retain(|_, (client, last_count)| {
+            let Some(client) = client.upgrade() else {
+                return false;
+            };
+            let count = client.load(Ordering::Relaxed);
+            pinged |= std::mem::replace(last_count, count) != count;
+            true
+        });
+        pinged
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::testing::frames::{DATA, PREFACE, frame};
+
+    #[tokio::test]
+    async fn a_ping_right_after_data_is_not_a_keepalive() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        let (mut client, server) = tokio::io::duplex(1024);
+        let pings = ClientPings::default();
+        let mut server = pings.observe(server, ClientKind::Workload);
+        client.write_all(PREFACE).await.unwrap();
+        for (is_quiet, expected) in [(false, 0), (true, 1)] {
+            server.write_all(b"data").await.unwrap();
+            if is_quiet {
+                assert!(
+                    tokio::time::timeout(QUIET_PERIOD, server.read_u8())
+                        .await
+                        .is_err()
+                );
+            }
+            client.write_all(&frame(PING, 0, 0, &[0; 8])).await.unwrap();
+            assert!(server.read(&mut [0; 1024]).await.unwrap() > 0);
+            assert_eq!(pings.0.load(Ordering::Relaxed), expected);
+        }
+    }
+
+    #[test]
+    fn only_pings_count_however_the_bytes_are_split() {
+        let ping = frame(PING, 0, 0, &[0; 8]);
+        let (ack, data) = (frame(PING, ACK, 0, &[0; 8]), frame(DATA, 0, 1, &ping));
+        let bytes = [PREFACE, &ping, &ack, &data, &frame(DATA, 0, 1, &[]), &ping].concat();
+        for size in 1..=bytes.len() {
+            let mut scanner = PingScanner::default();
+            let pings: u32 = bytes.chunks(size).map(|part| scanner.scan(part)).sum();
+            assert_eq!(pings, 2, "in chunks of {size}");
+        }
+    }
+}

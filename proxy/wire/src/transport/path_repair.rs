@@ -1,0 +1,256 @@
+//! Percent-encodes a `:path` for which `h2` would reset the stream, as in `/?q={"a":1}`.
+//!
+//! `h2` has no hook between HPACK and `http::Uri`, so the repair edits the HEADERS frame. It leaves
+//! a path that the client adds to the dynamic table, because a longer entry would make the two
+//! tables disagree.
+
+use super::keepalive::FRAME_HEADER;
+use crate::h1_syntax;
+use bytes::Bytes;
+use httlib_huffman::DecoderSpeed;
+use std::borrow::Cow;
+use std::ops::Range;
+
+/// The default `SETTINGS_MAX_FRAME_SIZE`, which a gateway does not raise.
+const MAX_PAYLOAD: usize = 16 * 1024;
+const HEADERS: u8 = 0x1;
+const PADDED: u8 = 0x8;
+const PRIORITY: u8 = 0x20;
+/// The five pseudo-header fields come first, after at most two table size updates.
+const LEADING_FIELDS: usize = 7;
+
+/// What to do with the frame at the start of a client's bytes.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Inspection {
+    /// Wait for more of the frame.
+    Incomplete,
+    /// Pass this many bytes, which may not all have arrived.
+    Pass(usize),
+    /// Replace this many bytes with the new frame.
+    Replace(usize, Vec<u8>),
+}
+
+/// Inspects the frame that `bytes` start with. Invalid frames pass, so that `h2` rejects them.
+pub(super) fn inspect(bytes: &[u8]) -> Inspection {
+    let Some(&[high, middle, low, kind, flags, ..]) = bytes.first_chunk::<FRAME_HEADER>() else {
+        return Inspection::Incomplete;
+    };
+    let payload = u32::from_be_bytes([0, high, middle, low]) as usize;
+    let length = FRAME_HEADER + payload;
+    if kind != HEADERS || payload > MAX_PAYLOAD {
+        return Inspection::Pass(length);
+    }
+    match bytes.get(..length).map(|frame| repair(frame, flags)) {
+        None => Inspection::Incomplete,
+        Some(None) => Inspection::Pass(length),
+        Some(Some(frame)) => Inspection::Replace(length, frame),
+    }
+}
+
+fn repair(frame: &[u8], flags: u8) -> Option<Vec<u8>> {
+    let (mut at, mut padding) = (FRAME_HEADER, 0);
+    if flags & PADDED != 0 {
+        padding = usize::from(*frame.get(at)?);
+        at += 1;
+    }
+    if flags & PRIORITY != 0 {
+        at += 5;
+    }
+    let bytes = &frame[..frame.len().checked_sub(padding)?];
+    let (span, path) = BlockReader { bytes, at }.unindexed_path()?;
+    if !path.iter().copied().any(h1_syntax::needs_encoding) {
+        return None;
+    }
+    let uri = h1_syntax::to_uri(&Bytes::from(path.into_owned())).ok()?;
+    let path = h1_syntax::origin_form(&uri)?;
+    let mut repaired = frame[..span.start].to_vec();
+    push_string(&mut repaired, path);
+    repaired.extend(&frame[span.end..]);
+    let payload = repaired.len() - FRAME_HEADER;
+    repaired[..3].copy_from_slice(&u32::try_from(payload).ok()?.to_be_bytes()[1..]);
+    (payload <= MAX_PAYLOAD).then_some(repaired)
+}
+
+/// A position in a header block (RFC 7541). Methods return `None` at a truncated or invalid field.
+struct BlockReader<'a> {
+    bytes: &'a [u8],
+    at: usize,
+}
+
+/// A string literal (RFC 7541 §5.2).
+struct StringLiteral<'a> {
+    is_huffman: bool,
+    bytes: &'a [u8],
+}
+
+impl<'a> BlockReader<'a> {
+    /// Returns the value of a literal `:path` that is not added to the table, and its position.
+    fn unindexed_path(mut self) -> Option<(Range<usize>, Cow<'a, [u8]>)> {
+        for _ in 0..LEADING_FIELDS {
+            // The four representations of RFC 7541 §6.
+            let (prefix, is_literal, is_indexed) = match self.bytes.get(self.at)? {
+                0x80.. => (7, false, true),
+                0x40.. => (6, true, true),
+                0x20.. => (5, false, false),
+                _ => (4, true, false),
+            };
+            let index = self.integer(prefix)?;
+            if !is_literal {
+                continue;
+            }
+            let is_path = match index {
+                0 => *self.string()?.decode()? == *b":path",
+                // The static table's two entries with that name.
+                index => matches!(index, 4 | 5),
+            };
+            let start = self.at;
+            let value = self.string()?;
+            if is_path && !is_indexed {
+                return Some((start..self.at, value.decode()?));
+            }
+        }
+        None
+    }
+
+    fn byte(&mut self) -> Option<u8> {
+        self.at += 1;
+        self.bytes.get(self.at - 1).copied()
+    }
+
+    /// Reads an integer that starts in the low `prefix` bits of a byte (RFC 7541 §5.1).
+    fn integer(&mut self, prefix: u32) -> Option<usize> {
+        let limit = (1 << prefix) - 1;
+        let mut value = usize::from(self.byte()?) & limit;
+        if value < limit {
+            return Some(value);
+        }
+        // Three more bytes cover any length within a frame.
+        for shift in [0, 7, 14] {
+            let byte = self.byte()?;
+            value += usize::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Some(value);
+            }
+        }
+        None
+    }
+
+    fn string(&mut self) -> Option<StringLiteral<'a>> {
+        let is_huffman = *self.bytes.get(self.at)? >= 0x80;
+        let length = self.integer(7)?;
+        let bytes = self.bytes.get(self.at..self.at + length)?;
+        self.at += length;
+        Some(StringLiteral { is_huffman, bytes })
+    }
+}
+
+impl<'a> StringLiteral<'a> {
+    fn decode(self) -> Option<Cow<'a, [u8]>> {
+        if !self.is_huffman {
+            return Some(self.bytes.into());
+        }
+        let mut decoded = Vec::with_capacity(2 * self.bytes.len());
+        httlib_huffman::decode(self.bytes, &mut decoded, DecoderSpeed::FiveBits).ok()?;
+        Some(decoded.into())
+    }
+}
+
+/// Appends a string literal without Huffman coding.
+fn push_string(block: &mut Vec<u8>, text: &[u8]) {
+    const LIMIT: usize = 0x7f;
+    let mut rest = text.len();
+    if rest >= LIMIT {
+        block.push(0x7f);
+        rest -= LIMIT;
+        while rest > LIMIT {
+            block.push(0x80 | rest.to_le_bytes()[0]);
+            rest >>= 7;
+        }
+    }
+    block.push(rest.to_le_bytes()[0]);
+    block.extend(text);
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::testing::frames::{DATA, frame};
+    use proptest::prelude::*;
+
+    const SENT: &str = r#"/?q={"a":<1>}"#;
+    const REPAIRED: &str = "/?q={%22a%22:%3C1%3E}";
+
+    fn plain(text: &str) -> Vec<u8> {
+        let mut literal = Vec::new();
+        push_string(&mut literal, text.as_bytes());
+        literal
+    }
+
+    fn huffman(text: &str) -> Vec<u8> {
+        let (mut coded, mut literal) = (Vec::new(), Vec::new());
+        httlib_huffman::encode(text.as_bytes(), &mut coded).unwrap();
+        push_string(&mut literal, &coded);
+        literal[0] |= 0x80;
+        literal
+    }
+
+    #[test]
+    fn only_the_path_changes() {
+        let authority = [&[0x41][..], &huffman("shop.example")].concat();
+        // The flags, and the bytes before and after the path's value.
+        let cases: [(u8, Vec<u8>, &[u8]); 6] = [
+            (0, vec![0x82, 0x04], &[0x87]),
+            (0, vec![0x3f, 0xe1, 0x1f, 0x82, 0x15], &[]),
+            (0, [&authority[..], &[0x05]].concat(), &[]),
+            (0, [&[0][..], &plain(":path")].concat(), &[0x82]),
+            (0, [&[0][..], &huffman(":path")].concat(), &[0x82]),
+            (PADDED | PRIORITY, vec![2, 0, 0, 0, 0, 9, 0x04], &[0, 0]),
+        ];
+        for (flags, before, after) in cases {
+            let with = |path: &[u8]| frame(HEADERS, flags, 1, &[&before, path, after].concat());
+            for sent in [with(&plain(SENT)), with(&huffman(SENT))] {
+                let expected = Inspection::Replace(sent.len(), with(&plain(REPAIRED)));
+                assert_eq!(inspect(&sent), expected, "{before:?}");
+                assert_eq!(inspect(&sent[..sent.len() - 1]), Inspection::Incomplete);
+            }
+        }
+    }
+
+    #[test]
+    fn other_frames_pass() {
+        let too_long = format!("/?{}", "<".repeat(MAX_PAYLOAD / 2));
+        for (kind, name, path) in [
+            (HEADERS, 0x04, "/?q={%22a%22}"),
+            (HEADERS, 0x04, "/?q=<a b>"),
+            (HEADERS, 0x04, &too_long),
+            (HEADERS, 0x44, SENT),
+            (HEADERS, 0x01, SENT),
+            (DATA, 0x04, SENT),
+        ] {
+            let sent = frame(kind, 0, 1, &[&[name][..], &plain(path)].concat());
+            assert_eq!(inspect(&sent), Inspection::Pass(sent.len()), "{path}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_string_of_any_length_is_read_back(length in prop_oneof![120..270_usize, 0..20_000_usize]) {
+            let text = "a".repeat(length);
+            let bytes = &plain(&text);
+            let read = BlockReader { bytes, at: 0 }.string().unwrap();
+            prop_assert_eq!(read.bytes, text.as_bytes());
+        }
+
+        #[test]
+        fn any_complete_frame_is_consumed(flags: u8, start in 0..3_usize, rest: Vec<u8>) {
+            let huffman_path = [0x04, 0x80 | rest.len().to_le_bytes()[0]];
+            let sent = frame(HEADERS, flags, 1, &[&huffman_path[..start], &rest].concat());
+            let consumed = match inspect(&sent) {
+                Inspection::Incomplete => 0,
+                Inspection::Pass(length) | Inspection::Replace(length, _) => length,
+            };
+            prop_assert_eq!(consumed, sent.len());
+        }
+    }
+}

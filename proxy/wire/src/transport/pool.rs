@@ -1,0 +1,353 @@
+//! The HTTP/2 connection pool for one address. Connections open on demand and are shared by all
+//! streams.
+
+use super::connection::{Connection, ServerKind, StreamLease};
+use super::connector::MtlsConnector;
+use super::external::{ExternalConnector, ExternalStream};
+use crate::tls::{Revision, TlsContext, TlsError};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use proxy_core::config::HttpLimits;
+use proxy_core::util::net::{ConnectError, Dialer};
+use proxy_core::util::supervise::Tasks;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+/// The pool size limit. At 256 streams each, this is more WebSockets than a worker can carry.
+const MAX_CONNECTIONS: usize = 1_024;
+/// An error in opening a stream.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum DialError {
+    /// The TCP connection failed.
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    /// The TLS handshake failed. There is never a fallback to plaintext.
+    #[error("TLS handshake with {address} failed")]
+    Tls {
+        /// The peer's address.
+        address: SocketAddr,
+        /// The TLS error.
+        #[source]
+        cause: TlsError,
+    },
+    /// This workload has no certificate yet, or it has expired.
+    #[error("this workload has no valid certificate")]
+    NoCertificate,
+    /// The HTTP/2 handshake failed.
+    #[error("HTTP/2 handshake with {address} failed: {reason}")]
+    Http2 {
+        /// The peer's address.
+        address: SocketAddr,
+        /// The HTTP/2 error.
+        reason: String,
+    },
+    /// The connection under a gateway's TLS to a backend failed.
+    #[error("cannot reach the backend: {0}")]
+    Backend(String),
+    /// All connections are full.
+    #[error("all {MAX_CONNECTIONS} connections to this endpoint have reached their stream limit")]
+    Full,
+}
+
+/// A connector that a higher layer provides, such as TLS inside a tunnel. `T` is the connection.
+pub trait Dial<T>: std::fmt::Debug + Send + Sync {
+    /// Opens a connection. `timeout` applies to each step separately.
+    fn dial(&self, timeout: Duration) -> BoxFuture<'_, Result<T, DialError>>;
+}
+
+/// A pool of HTTP/2 connections to one address.
+#[derive(Debug)]
+pub struct Http2Pool {
+    connector: Connector,
+    limits: HttpLimits,
+    tasks: Tasks,
+    connections: Mutex<Vec<PoolEntry>>,
+    /// Serializes connection attempts, and holds the time and error of the last one if it failed.
+    connect_lock: Arc<tokio::sync::Mutex<Option<(Instant, DialError)>>>,
+    /// Whether the last connection attempt reached a sidecar with the current protocol revision.
+    is_current_sidecar: AtomicBool,
+}
+
+#[derive(Debug)]
+struct PoolEntry {
+    connection: Arc<Connection>,
+    /// The TLS context that opened it. After a renewal, new streams use a new connection.
+    context: Option<Arc<TlsContext>>,
+}
+
+#[derive(Debug)]
+enum Connector {
+    Plain(Dialer),
+    Mtls(MtlsConnector),
+    External(ExternalConnector),
+    Custom(Arc<dyn Dial<Arc<Connection>>>),
+}
+
+impl Http2Pool {
+    /// Creates a pool for a meshed endpoint.
+    pub fn mtls(mtls: MtlsConnector, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
+        Self::new(Connector::Mtls(mtls), limits, tasks)
+    }
+
+    /// Creates a pool for an application, or for an endpoint outside the mesh.
+    pub(crate) fn plain(dialer: Dialer, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
+        Self::new(Connector::Plain(dialer), limits, tasks)
+    }
+
+    /// Creates a pool for one host of an external service.
+    pub(crate) fn external(
+        connector: ExternalConnector,
+        limits: HttpLimits,
+        tasks: Tasks,
+    ) -> Arc<Self> {
+        Self::new(Connector::External(connector), limits, tasks)
+    }
+
+    /// Creates a pool whose connections `connector` opens.
+    pub fn custom(
+        connector: Arc<dyn Dial<Arc<Connection>>>,
+        limits: HttpLimits,
+        tasks: Tasks,
+    ) -> Arc<Self> {
+        Self::new(Connector::Custom(connector), limits, tasks)
+    }
+
+    fn new(connector: Connector, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
+        Arc::new(Self {
+            connector,
+            limits,
+            tasks,
+            connections: Mutex::default(),
+            connect_lock: Arc::default(),
+            is_current_sidecar: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns whether the last connection attempt reached a sidecar with the current revision.
+    pub fn is_current_sidecar(&self) -> bool {
+        self.is_current_sidecar.load(Relaxed)
+    }
+
+    /// Returns the limits of its connections.
+    pub(crate) fn limits(&self) -> HttpLimits {
+        self.limits
+    }
+
+    /// Reserves a stream, and connects if necessary. `timeout` applies to TCP and to TLS
+    /// separately.
+    pub(crate) async fn lease(
+        self: &Arc<Self>,
+        timeout: Duration,
+    ) -> Result<StreamLease, DialError> {
+        match self.try_lease() {
+            Some(lease) => Ok(lease),
+            // Boxed, so that the slow path does not enlarge every request's future.
+            None => Box::pin(self.lease_slow(timeout)).await,
+        }
+    }
+
+    async fn lease_slow(self: &Arc<Self>, timeout: Duration) -> Result<StreamLease, DialError> {
+        let started = Instant::now();
+        let mut last_failure = self.connect_lock.clone().lock_owned().await;
+        if let Some(lease) = self.try_lease() {
+            return Ok(lease);
+        }
+        // Share a failed attempt's error with its waiters, or each would dial a dead address in
+        // turn.
+        if let Some((_, error)) = last_failure.as_ref().filter(|(at, _)| *at >= started) {
+            return Err(error.clone());
+        }
+        let (sender, receiver) = oneshot::channel();
+        let pool = self.clone();
+        // The attempt outlives its caller. Otherwise, requests with a timeout shorter than a
+        // handshake would never get a connection.
+        self.tasks.spawn(async move {
+            let opened = pool.open(timeout).await;
+            let error = opened.as_ref().err();
+            *last_failure = error.map(|error| (Instant::now(), error.clone()));
+            sender.send(opened).ok();
+        });
+        let gone = ConnectError::Closed(io::ErrorKind::Interrupted);
+        receiver.await.unwrap_or_else(|_| Err(gone.into()))
+    }
+
+    /// Reserves a stream on an existing connection.
+    pub(crate) fn try_lease(&self) -> Option<StreamLease> {
+        let current = self.connector.tls_context();
+        let is_current = |context: &Option<Arc<TlsContext>>| match (context, &current) {
+            (Some(context), Some(current)) => Arc::ptr_eq(context, current),
+            (None, None) => true,
+            // There is no current certificate, so existing connections stay usable.
+            (Some(_), None) => true,
+            (None, Some(_)) => false,
+        };
+        let mut connections = self.connections();
+        // Evict connections that use an old certificate. Their open streams keep them alive.
+        connections.retain(|entry| !entry.connection.closed() && is_current(&entry.context));
+        connections
+            .iter()
+            .find_map(|entry| entry.connection.lease())
+    }
+
+    fn connections(&self) -> parking_lot::MutexGuard<'_, Vec<PoolEntry>> {
+        self.connections.lock()
+    }
+
+    async fn open(&self, timeout: Duration) -> Result<StreamLease, DialError> {
+        if self.connections().len() >= MAX_CONNECTIONS {
+            return Err(DialError::Full);
+        }
+        let handshake_error = |address: SocketAddr| {
+            move |error: h2::Error| DialError::Http2 {
+                address,
+                reason: error.to_string(),
+            }
+        };
+        let (connection, context) = match &self.connector {
+            Connector::Plain(dialer) => {
+                let stream = dialer.connect(timeout).await?;
+                let address = stream
+                    .peer_addr()
+                    .map_err(|error| ConnectError::Closed(error.kind()))?;
+                let opened =
+                    Connection::open(stream, ServerKind::Other, &self.limits, &self.tasks).await;
+                (opened.map_err(handshake_error(address))?, None)
+            }
+            Connector::External(connector) => {
+                let (stream, address) = connector.dial(timeout).await?;
+                let (server, limits, tasks) = (ServerKind::Other, &self.limits, &self.tasks);
+                let opened = match stream {
+                    ExternalStream::Plain(io) => Connection::open(io, server, limits, tasks).await,
+                    ExternalStream::Tls(io) => Connection::open(*io, server, limits, tasks).await,
+                };
+                (opened.map_err(handshake_error(address))?, None)
+            }
+            Connector::Custom(connector) => (connector.dial(timeout).await?, None),
+            Connector::Mtls(mtls) => {
+                let dialed = mtls.dial(timeout).await;
+                let (tls, context) =
+                    dialed.inspect_err(|_| self.is_current_sidecar.store(false, Relaxed))?;
+                let server = mtls.server(tls.get_ref().1);
+                let is_current = server == ServerKind::Proxy(Revision::Current);
+                self.is_current_sidecar.store(is_current, Relaxed);
+                let opened = Connection::open(tls, server, &self.limits, &self.tasks).await;
+                (
+                    opened.map_err(handshake_error(mtls.address()))?,
+                    Some(context),
+                )
+            }
+        };
+        let lease = connection.lease().ok_or(DialError::Full)?;
+        self.connections().push(PoolEntry {
+            connection,
+            context,
+        });
+        Ok(lease)
+    }
+}
+
+impl Connector {
+    fn tls_context(&self) -> Option<Arc<TlsContext>> {
+        match self {
+            Self::Plain(_) | Self::External(_) | Self::Custom(_) => None,
+            Self::Mtls(mtls) => mtls.context(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::testing::Authority;
+    use crate::testing::frames::{SETTINGS, frame};
+    use crate::testing::mesh_address;
+    use crate::tls::Alpn;
+    use proxy_core::telemetry::metrics::Metrics;
+    use proxy_core::testing::apps::TEST_TIMEOUT;
+    use proxy_core::testing::listener;
+    use proxy_core::util::net;
+    use proxy_core::util::supervise;
+    use proxy_rules::snapshot::MeshProtocol;
+    use tokio::io::AsyncWriteExt;
+    use tokio::sync::watch;
+
+    async fn accept(server: &TlsContext, stream: tokio::net::TcpStream) -> crate::tls::AcceptedTls {
+        let mut accepted = server.accept(stream).await.unwrap();
+        let settings = frame(SETTINGS, 0, 0, &[]);
+        accepted.tls.write_all(&settings).await.unwrap();
+        accepted
+    }
+
+    #[tokio::test]
+    async fn connections_with_an_old_certificate_leave_the_pool() {
+        let authority = Authority::new();
+        let (listener, server) = (listener(), authority.tls_context("demo", "api"));
+        let mesh = mesh_address(&listener, MeshProtocol::Native);
+        tokio::spawn(async move {
+            let mut accepted = Vec::new();
+            loop {
+                let (stream, _) = net::accept(&listener).await;
+                accepted.push(accept(&server, stream).await);
+            }
+        });
+        let current = || Some(Arc::new(authority.tls_context("demo", "web")));
+        let (renewed, certificate) = watch::channel(current());
+        let target = "127.0.0.1:8080".parse().unwrap();
+        let metrics = Metrics::new();
+        let mtls = MtlsConnector::new(target, &mesh, Alpn::Native, certificate, metrics);
+        let pool = Http2Pool::mtls(mtls, HttpLimits::default(), supervise::tasks().0);
+        let mut streams = Vec::new();
+        for _ in 0..3 {
+            streams.push(pool.lease(TEST_TIMEOUT).await.unwrap());
+            assert_eq!(pool.connections().len(), 1);
+            renewed.send_replace(current());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_connection_attempt_survives_its_cancelled_caller() {
+        let authority = Authority::new();
+        let (listener, server) = (listener(), authority.tls_context("demo", "api"));
+        let mesh = mesh_address(&listener, MeshProtocol::Native);
+        let (connected, connecting) = oneshot::channel();
+        let (cancel, cancelled) = oneshot::channel();
+        tokio::spawn(async move {
+            let (stream, _) = net::accept(&listener).await;
+            connected.send(()).unwrap();
+            cancelled.await.unwrap();
+            let _open = accept(&server, stream).await;
+            std::future::pending::<()>().await;
+        });
+        let (_, certificate) = watch::channel(Some(Arc::new(authority.tls_context("demo", "web"))));
+        let target = "127.0.0.1:8080".parse().unwrap();
+        let mtls = MtlsConnector::new(target, &mesh, Alpn::Native, certificate, Metrics::new());
+        let pool = Http2Pool::mtls(mtls, HttpLimits::default(), supervise::tasks().0);
+        tokio::select! {
+            _ = pool.lease(TEST_TIMEOUT) => panic!("the server has not responded yet"),
+            connected = connecting => connected.unwrap(),
+        }
+        cancel.send(()).unwrap();
+        pool.lease(TEST_TIMEOUT).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_pool_supports_thousands_of_streams() {
+        let listener = listener();
+        let address = listener.local_addr().unwrap();
+        let pool = Http2Pool::plain(
+            Dialer::new(vec![address]),
+            HttpLimits::default(),
+            supervise::tasks().0,
+        );
+        let mut streams = Vec::new();
+        for _ in 0..5_000 {
+            streams.push(pool.lease(TEST_TIMEOUT).await.unwrap());
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! The server side of one HTTP/2 connection. Streams run inside the connection's task, so their
+//! writes share one flush and they stop when the connection closes.
+
+use super::batch::batch_writes;
+use super::flow_control::{EDGE_WINDOWS, MESH_WINDOWS, UnreadBytes, WindowTuner};
+use super::keepalive::ClientPings;
+use super::receive::RecvBody;
+use super::repaired_io::RepairedIo;
+use super::{
+    CONNECTION_WINDOW, EDGE_SEND_BUFFER, EDGE_STREAMS, EDGE_WINDOW, MAX_FRAME_SIZE,
+    MAX_PEER_STREAMS, MAX_PENDING_RESETS, MAX_STREAMS, SEND_BUFFER, SMALL_FRAME_BUDGET,
+    STREAM_WINDOW, max_header_list_size,
+};
+use crate::tls::Revision;
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use h2::server::SendResponse;
+use http::Request;
+use proxy_core::config::HttpLimits;
+use proxy_core::util::drain::DrainGuard;
+use std::future::{Future, poll_fn};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::Instant;
+
+/// The time that a client gets to send its first request before a graceful shutdown.
+const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
+
+/// An accepted stream.
+#[derive(Debug)]
+pub struct ServerStream {
+    /// The request.
+    pub request: Request<RecvBody>,
+    /// The handle for sending the response.
+    pub respond: SendResponse<Bytes>,
+    /// The keepalive pings on its connection.
+    pub pings: ClientPings,
+}
+
+/// The kind of client on a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClientKind {
+    /// A sidecar.
+    Proxy(Revision),
+    /// The local application, or a verified Envoy or gRPC application. Like a sidecar, it sends
+    /// the requests of many callers, so a burst of resets is not an attack.
+    Workload,
+    /// A client outside the mesh.
+    Unknown,
+    /// A client of a gateway, of which there may be tens of thousands.
+    Edge,
+}
+
+/// Returns the settings for a connection with this kind of client.
+fn builder(client: ClientKind, limits: &HttpLimits) -> h2::server::Builder {
+    let mut builder = h2::server::Builder::new();
+    let is_sidecar = matches!(client, ClientKind::Proxy(_));
+    builder
+        .initial_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_header_list_size(max_header_list_size(limits, is_sidecar))
+        .max_send_buffer_size(SEND_BUFFER)
+        .enable_connect_protocol();
+    match client {
+        ClientKind::Proxy(_) => builder
+            .max_concurrent_streams(MAX_PEER_STREAMS)
+            .max_frame_size(MAX_FRAME_SIZE),
+        ClientKind::Workload => builder.max_concurrent_streams(limits.max_concurrent_streams),
+        ClientKind::Unknown => {
+            builder.max_concurrent_streams(limits.max_concurrent_streams.min(MAX_STREAMS))
+        }
+        ClientKind::Edge => builder
+            .max_concurrent_streams(limits.max_concurrent_streams.min(EDGE_STREAMS))
+            // A browser that leaves a page cancels all its requests at once.
+            .max_pending_accept_reset_streams(EDGE_STREAMS as usize)
+            .initial_window_size(EDGE_WINDOW)
+            .initial_connection_window_size(EDGE_WINDOW)
+            .data_frame_budget(EDGE_WINDOW as usize)
+            .max_send_buffer_size(EDGE_SEND_BUFFER),
+    };
+    if matches!(client, ClientKind::Proxy(_) | ClientKind::Workload) {
+        builder
+            .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
+            .max_local_error_reset_streams(None)
+            .data_frame_budget(SMALL_FRAME_BUDGET);
+    }
+    builder
+}
+
+/// Serves a connection until the peer closes it. A drain or `closing` starts a graceful shutdown,
+/// which accepts no new streams and finishes those in flight.
+pub async fn serve<I, H, F>(
+    io: I,
+    client: ClientKind,
+    limits: HttpLimits,
+    work: DrainGuard,
+    closing: impl Future<Output = ()>,
+    handler: H,
+) -> Result<(), h2::Error>
+where
+    I: AsyncRead + AsyncWrite + Unpin,
+    H: Fn(ServerStream) -> F,
+    F: Future<Output = ()>,
+{
+    let (io, flusher) = batch_writes(io);
+    let mut serving = pin!(serve_streams(io, client, limits, work, closing, handler));
+    poll_fn(|context| {
+        let result = serving.as_mut().poll(context);
+        flusher.flush(context);
+        result
+    })
+    .await
+}
+
+async fn serve_streams<I, H, F>(
+    io: I,
+    client: ClientKind,
+    limits: HttpLimits,
+    mut work: DrainGuard,
+    closing: impl Future<Output = ()>,
+    handler: H,
+) -> Result<(), h2::Error>
+where
+    I: AsyncRead + AsyncWrite + Unpin,
+    H: Fn(ServerStream) -> F,
+    F: Future<Output = ()>,
+{
+    let unread = Arc::new(UnreadBytes::default());
+    let sizes = if client == ClientKind::Edge {
+        &EDGE_WINDOWS
+    } else {
+        &MESH_WINDOWS
+    };
+    let mut windows = WindowTuner::new(sizes, unread.clone());
+    let pings = ClientPings::default();
+    let io = unread.count_reads(pings.observe(io, client), |_| ());
+    // Only a gateway may change a target. A sidecar must forward it as it is.
+    let io = RepairedIo::new(io, client == ClientKind::Edge);
+    let mut connection = builder(client, &limits).handshake::<_, Bytes>(io).await?;
+    let mut streams = FuturesUnordered::new();
+    let opened = Instant::now();
+    let mut shutdown = pin!(async move {
+        tokio::select! {
+            () = work.signalled() => {}
+            () = closing => {}
+        }
+        // A client that waits for SETTINGS must still be able to send its request.
+        tokio::time::sleep_until(opened + FIRST_REQUEST_GRACE).await;
+    });
+    let mut closing = false;
+    loop {
+        let accepting = poll_fn(|context| {
+            let accepted = connection.poll_accept(context);
+            windows.adjust(&mut connection, context);
+            accepted
+        });
+        tokio::select! {
+            biased;
+            Some(()) = streams.next() => {}
+            accepted = accepting => match accepted {
+                Some(Ok((request, respond))) => {
+                    let request = request.map(|stream| RecvBody::new(stream, &unread));
+                    streams.push(handler(ServerStream { request, respond, pings: pings.clone() }));
+                }
+                Some(Err(error)) => return Err(error),
+                None => return Ok(()),
+            },
+            () = &mut shutdown, if !closing => {
+                closing = true;
+                connection.graceful_shutdown();
+            }
+        }
+    }
+}
