@@ -40,7 +40,8 @@ fn from_config(config: Config) -> Outcome<Client> {
     x509_v1::allow_if_used(&config.auth_info);
     Client::try_from(config).map_err(|error| match error {
         // The command of an `auth-provider`. kube's message quotes its arguments and output.
-        kube::Error::Auth(AuthError::AuthExecRun { status, .. }) => {
+        kube::Error::Auth(AuthError::AuthExecRun { out, .. }) => {
+            let status = out.status;
             let message = format!("the kubeconfig's auth-provider command failed ({status})");
             Failure::new(Exit::Refused, message)
         }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use http::StatusCode;
 use k8s_openapi::api::core::v1::Pod;
-use kube::client::UpgradeConnectionError;
 use kube::{Api, Client};
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -17,7 +16,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 /// A pod's port. The pod need not declare it, and it may be bound to the pod's loopback only.
 #[derive(Clone)]
 pub(crate) struct PodPort {
-    pods: Api<Pod>,
+    pods: Box<Api<Pod>>,
     /// The timeout for setting up the forwarding.
     timeout: Duration,
     name: String,
@@ -33,7 +32,7 @@ impl PodPort {
         port: u16,
     ) -> PodPort {
         PodPort {
-            pods: Api::namespaced(client, namespace),
+            pods: Box::new(Api::namespaced(client, namespace)),
             timeout,
             name: name.to_owned(),
             port,
@@ -63,9 +62,7 @@ impl PodPort {
 
 fn forward_error(error: kube::Error) -> Error {
     match error {
-        kube::Error::UpgradeConnection(UpgradeConnectionError::ProtocolSwitch(
-            StatusCode::FORBIDDEN,
-        )) => {
+        kube::Error::Api(status) if status.code == StatusCode::FORBIDDEN => {
             let text = "port forwarding is forbidden: you need the `get` and `create` permissions on pods/portforward (see docs/guides/admin-access.md)";
             Error::new(ErrorKind::PermissionDenied, text)
         }
@@ -92,8 +89,8 @@ mod tests {
     #[test]
     fn forbidden_is_distinguished_from_a_missing_pod() {
         let kind = |code: StatusCode| {
-            let error = UpgradeConnectionError::ProtocolSwitch(code);
-            forward_error(kube::Error::UpgradeConnection(error)).kind()
+            let status = kube::core::Status::failure("", "").with_code(code.as_u16());
+            forward_error(kube::Error::Api(status.into())).kind()
         };
         assert_eq!(kind(StatusCode::FORBIDDEN), ErrorKind::PermissionDenied);
         assert_eq!(kind(StatusCode::NOT_FOUND), ErrorKind::Other);

@@ -1,5 +1,5 @@
-//! Kubeconfig loading and `NO_PROXY` handling as in kubectl. kube alone would use the environment's
-//! HTTP proxy for every server.
+//! Kubeconfig loading and `NO_PROXY` handling as in kubectl. kube alone would proxy loopback, and
+//! let `NO_PROXY` override a `proxy-url`.
 
 use std::ffi::OsStr;
 
@@ -27,12 +27,12 @@ pub(super) async fn client_config(
     file: Kubeconfig,
     options: &KubeConfigOptions,
 ) -> Result<Config, KubeconfigError> {
-    let has_explicit_proxy = explicit_proxy(&file, options.context.as_ref()).is_some();
+    let explicit = explicit_proxy(&file, options.context.as_ref()).and_then(|it| it.parse().ok());
     let mut config = Config::from_custom_kubeconfig(file, options).await?;
     let env_var = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let no_proxy = env_var("NO_PROXY").or_else(|| env_var("no_proxy"));
-    if !has_explicit_proxy && bypasses_proxy(&config.cluster_url, &no_proxy.unwrap_or_default()) {
-        config.proxy_url = None;
+    if explicit.is_some() || bypasses_proxy(&config.cluster_url, &no_proxy.unwrap_or_default()) {
+        config.proxy_url = explicit;
     }
     Ok(config)
 }

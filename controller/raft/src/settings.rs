@@ -16,8 +16,8 @@ const LAG_BEYOND_SNAPSHOT: u64 = 1000;
 const MAX_MESSAGE_ENTRIES: u64 = 1000;
 /// Timeout for sending and installing a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The backoff schedule for an unreachable peer.
-const BACKOFF: &str = "50ms 100ms 200ms ...500ms";
+/// The delay between attempts to reach a peer: much shorter than an election.
+const BACKOFF: &str = "100ms";
 
 /// A factory for the log engine. Tests substitute a faulty one to show that they can fail.
 #[derive(Clone)]
@@ -43,17 +43,13 @@ impl std::fmt::Debug for OpenLog {
     }
 }
 
-/// Raft timeouts, and one unsafe option.
+/// Raft timeouts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timing {
     pub heartbeat: Duration,
     pub election_min: Duration,
     /// The maximum election timeout, which is also the leader lease.
     pub election_max: Duration,
-    /// Whether a restarted leader resumes without an election. With a log that syncs after `append`
-    /// returns, this loses acknowledged writes: the leader's log may be shorter than its
-    /// followers', so it would reuse log IDs. Set it only to demonstrate that.
-    pub leader_restore: bool,
 }
 
 impl Default for Timing {
@@ -63,7 +59,6 @@ impl Default for Timing {
             heartbeat: Duration::from_millis(100),
             election_min: Duration::from_millis(250),
             election_max: Duration::from_millis(450),
-            leader_restore: false,
         }
     }
 }
@@ -135,7 +130,8 @@ impl RaftSettings {
             election_timeout_min: millis(self.timing.election_min),
             election_timeout_max: millis(self.timing.election_max),
             enable_pre_vote: Some(true),
-            enable_leader_restore: Some(self.timing.leader_restore),
+            // Otherwise a restarted leader would campaign at once, regardless of `enable_elect`.
+            enable_leader_restore: Some(false),
             // Replicate while the leader is still syncing, so that a single client is limited only
             // by the disk.
             broadcast_submitted_on_append: Some(true),
@@ -150,7 +146,7 @@ impl RaftSettings {
                 + LAG_BEYOND_SNAPSHOT,
             max_payload_entries: MAX_MESSAGE_ENTRIES,
             install_snapshot_timeout: millis(SNAPSHOT_TIMEOUT),
-            backoff: BACKOFF.to_owned(),
+            backoff: Some(BACKOFF.to_owned()),
             ..Config::default()
         }
         .validate()

@@ -38,18 +38,18 @@ const ABORTED_ATTEMPTS: u64 = 12;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Case {
     NoLoss,
-    LeaderRestore,
+    DivergedLog,
     EarlyFlush,
 }
 
 impl Case {
-    pub const ALL: [Self; 3] = [Self::NoLoss, Self::LeaderRestore, Self::EarlyFlush];
+    pub const ALL: [Self; 3] = [Self::NoLoss, Self::DivergedLog, Self::EarlyFlush];
 
     /// Returns the test name.
     pub fn name(self) -> &'static str {
         match self {
             Self::NoLoss => "kills_lose_no_acknowledged_write",
-            Self::LeaderRestore => "loss_by_leader_restore_is_detected",
+            Self::DivergedLog => "loss_by_a_diverged_log_is_detected",
             Self::EarlyFlush => "loss_by_early_flush_is_detected",
         }
     }
@@ -66,7 +66,7 @@ impl Case {
         runtime.block_on(async {
             match self {
                 Self::NoLoss => many_kills(rng).await,
-                Self::LeaderRestore => detect_fault(Variant::LeaderRestore).await,
+                Self::DivergedLog => detect_fault(Variant::DivergedLog).await,
                 Self::EarlyFlush => detect_fault(Variant::EarlyFlush).await,
             }
         })
@@ -228,8 +228,7 @@ async fn run_with_fault(variant: Variant) -> anyhow::Result<LossReport> {
     let mut writers = start_writers(&cluster);
     writers.wait_for(FAULT_WRITES).await?;
     let victims = match variant {
-        // The followers alone are a quorum.
-        Variant::LeaderRestore => vec![cluster.leader().await?],
+        Variant::DivergedLog => vec![(cluster.leader().await? + 1) % cluster.controllers.len()],
         Variant::Correct | Variant::EarlyFlush => (0..cluster.controllers.len()).collect(),
     };
     for index in &victims {
@@ -237,7 +236,7 @@ async fn run_with_fault(variant: Variant) -> anyhow::Result<LossReport> {
     }
     writers.wait_for(writers.total() + 2 * FAULT_WRITES).await?;
     match victims.as_slice() {
-        [leader] => cluster.kill(*leader).await?,
+        [follower] => cluster.kill(*follower).await?,
         _ => cluster.kill_all().await?,
     }
     for index in victims {

@@ -13,6 +13,7 @@ mod case;
 mod cluster;
 mod early_log;
 mod evidence;
+mod lossy_log;
 mod stall;
 mod variant;
 mod writers;

@@ -24,9 +24,13 @@ impl Stall {
         fs::remove_file(&self.0)
     }
 
+    pub fn is_active(&self) -> bool {
+        self.0.exists()
+    }
+
     /// Blocks until the stall, if any, has ended.
     pub fn wait(&self) {
-        while self.0.exists() {
+        while self.is_active() {
             std::thread::sleep(POLL_INTERVAL);
         }
     }

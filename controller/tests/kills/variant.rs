@@ -14,6 +14,7 @@ use maille_controller::app::{self, RaftOptions};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 use crate::early_log::EarlyLog;
+use crate::lossy_log::LossyLog;
 use crate::stall::Stall;
 
 /// The argument that makes this binary run as a controller.
@@ -26,20 +27,20 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 pub enum Variant {
     /// The production behaviour.
     Correct,
-    /// A restarted leader resumes leadership without an election, which production disables.
-    LeaderRestore,
+    /// A log has other entries than the leader's under the same IDs.
+    DivergedLog,
     /// The log acknowledges appends before it writes them.
     EarlyFlush,
 }
 
 impl Variant {
-    const ALL: [Self; 3] = [Self::Correct, Self::LeaderRestore, Self::EarlyFlush];
+    const ALL: [Self; 3] = [Self::Correct, Self::DivergedLog, Self::EarlyFlush];
 
     /// Returns the variant's command-line name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Correct => "sound",
-            Self::LeaderRestore => "leader-restore",
+            Self::DivergedLog => "diverged-log",
             Self::EarlyFlush => "early-flush",
         }
     }
@@ -50,22 +51,11 @@ impl Variant {
     }
 
     fn engine(self, delay: Duration, stall: Stall) -> RaftOptions {
-        let timing = match self {
-            Self::Correct | Self::EarlyFlush => Timing::default(),
-            // The restart must finish before an election, and a busy machine starts processes
-            // slowly.
-            Self::LeaderRestore => Timing {
-                election_min: Duration::from_secs(5),
-                election_max: Duration::from_secs(8),
-                leader_restore: true,
-                ..Timing::default()
-            },
-        };
         let open = move |options: LogOptions| {
-            // The early log stalls only its entries, so that votes can still be saved.
+            // A faulty log stalls only its entries, so that votes can still be saved.
             let disk = SlowDisk {
                 delay,
-                stall: (self != Self::EarlyFlush).then(|| stall.clone()),
+                stall: (self == Self::Correct).then(|| stall.clone()),
             };
             let options = LogOptions {
                 segment_bytes: SEGMENT_BYTES,
@@ -75,13 +65,17 @@ impl Variant {
             SegmentLog::create(&options)?;
             let log = SegmentLog::open(options)?;
             let engine: Arc<dyn LogEngine> = match self {
-                Self::Correct | Self::LeaderRestore => Arc::new(log),
+                Self::Correct => Arc::new(log),
+                Self::DivergedLog => Arc::new(LossyLog {
+                    log,
+                    stall: stall.clone(),
+                }),
                 Self::EarlyFlush => Arc::new(EarlyLog::new(log, stall.clone())),
             };
             Ok(engine)
         };
         RaftOptions {
-            timing,
+            timing: Timing::default(),
             open_log: OpenLog(Arc::new(open)),
         }
     }

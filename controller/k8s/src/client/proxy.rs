@@ -1,5 +1,5 @@
-//! `NO_PROXY` support for kubeconfigs. kube uses the environment's HTTP proxy for every server,
-//! unlike kubectl and `maille`.
+//! `NO_PROXY` support for kubeconfigs. Unlike kubectl, kube alone would proxy loopback, and let
+//! `NO_PROXY` override a `proxy-url`.
 
 use kube::Config;
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
@@ -9,12 +9,12 @@ use xds_api::runtime::no_proxy::bypasses_proxy;
 ///
 /// Fails if there is none or it is unusable.
 pub(super) async fn load_config(file: Kubeconfig) -> Result<Config, KubeconfigError> {
-    let is_explicit = kubeconfig_proxy(&file).is_some();
+    let explicit = kubeconfig_proxy(&file).and_then(|it| it.parse().ok());
     let mut config = Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
     let env_var = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let no_proxy = env_var("NO_PROXY").or_else(|| env_var("no_proxy"));
-    if !is_explicit && bypasses_proxy(&config.cluster_url, &no_proxy.unwrap_or_default()) {
-        config.proxy_url = None;
+    if explicit.is_some() || bypasses_proxy(&config.cluster_url, &no_proxy.unwrap_or_default()) {
+        config.proxy_url = explicit;
     }
     Ok(config)
 }

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
 use tokio::sync::watch;
 use tonic::Code;
 use xds_api::maille::v1 as proto;
@@ -22,6 +24,7 @@ use crate::leadership::{fast_failover, maintenance};
 use crate::storage::{issuance_archive, payload};
 use crate::transport::discovery;
 use crate::transport::network::{ChannelKind, PeerConnections, with_timeout};
+use crate::types::Types;
 use crate::types::{NodeId, Payload, Peer};
 use crate::{Phase, Raft, RaftError, RaftSettings, propose, take};
 use controller_core::util::telemetry::error_chain;
@@ -197,7 +200,7 @@ impl Raft {
         let may_vote_at = tokio::time::Instant::from_std(core.may_vote_at);
         // The full metrics change several times per entry, so only changes of role wake this task.
         let (metrics, mut roles) = (core.engine.metrics(), core.engine.server_metrics());
-        let (mut elections_enabled, mut has_exited) = (false, false);
+        let (mut elections_enabled, mut has_exited, mut role) = (false, false, None);
         loop {
             let (latest, catching_up, stopped) = {
                 let snapshot = metrics.borrow_watched();
@@ -229,7 +232,7 @@ impl Raft {
                     elections_enabled = true;
                 }
                 () = tokio::time::sleep(STATUS_INTERVAL) => {}
-                changed = roles.changed() => has_exited = changed.is_err(),
+                is_running = role_change(&mut roles, &mut role) => has_exited = !is_running,
             }
         }
     }
@@ -383,4 +386,20 @@ pub(crate) async fn send_hello(
             None
         }
     }
+}
+
+/// Waits until the metrics differ from `known` in more than the last contact with the leader, which
+/// every append changes. Returns false if Raft has exited.
+async fn role_change(
+    metrics: &mut WatchReceiverOf<Types, RaftServerMetrics<Types>>,
+    known: &mut Option<RaftServerMetrics<Types>>,
+) -> bool {
+    while metrics.changed().await.is_ok() {
+        let mut current = metrics.borrow_watched().clone();
+        current.last_leader_contact = None;
+        if known.replace(current) != *known {
+            return true;
+        }
+    }
+    false
 }

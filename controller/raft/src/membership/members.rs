@@ -382,13 +382,15 @@ pub(crate) async fn change_membership(
             }
         };
         // A precondition fails if another change comes between the two steps of joint consensus.
-        // The leader's own `finish_joint_consensus` can be that change. Every change is safe to
-        // repeat.
+        // The leader's own `finish_joint_consensus` can be that change. A new leader must first
+        // commit an entry. Every change is safe to repeat.
         let is_busy = matches!(
             error.api_error(),
             Some(
-                ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))
-                    | ClientWriteError::PreconditionFailed(_)
+                ClientWriteError::ChangeMembershipError(
+                    ChangeMembershipError::InProgress(_)
+                        | ChangeMembershipError::UncommittedLeaderLog(_)
+                ) | ClientWriteError::PreconditionFailed(_)
             )
         );
         let delay = backoff.next_delay();

@@ -149,8 +149,7 @@ impl RaftLogStorage<Types> for LogStore {
         let permit = self.unsynced.clone().acquire_many_owned(permits).await;
         let permit = permit.map_err(io::Error::other)?;
         // Return before the fsync, so that the leader writes and replicates in parallel. This is
-        // safe only if a restarted leader does not resume leadership
-        // (`Config::enable_leader_restore`).
+        // safe because a restarted leader must win a new term, and so never reuses a log ID.
         let done: Completion = Box::new(move |result| {
             drop(permit);
             callback.io_completed(result.map_err(io::Error::from));

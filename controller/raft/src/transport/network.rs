@@ -14,8 +14,8 @@ use openraft::alias::SnapshotOf;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use rustls::pki_types::ServerName;
 use tokio::runtime::Handle;
@@ -260,12 +260,22 @@ impl PeerNetwork {
         let request = self.request(wire::encode_vote(rpc), option);
         let mut client = self.client(ChannelKind::Control)?;
         let response = match kind {
-            VoteKind::Vote => client.vote(request).await,
-            VoteKind::PreVote => client.pre_vote(request).await,
+            VoteKind::Vote => with_deadline(option, client.vote(request)).await?,
+            VoteKind::PreVote => with_deadline(option, client.pre_vote(request)).await?,
         };
-        let response = response.map_err(to_rpc_error)?.into_inner();
         wire::decode_vote_response(response.payload).map_err(decode_error)
     }
+}
+
+/// Awaits a unary RPC. openraft does not cancel it, and a request's own timeout does not cover the
+/// connection attempt.
+async fn with_deadline<T>(
+    option: &RPCOption,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> RpcResult<T> {
+    let response = tokio::time::timeout(option.hard_ttl(), call).await;
+    let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response")));
+    response.map(Response::into_inner).map_err(to_rpc_error)
 }
 
 /// Maps a status so that openraft backs off from an unreachable peer and retries other errors at
@@ -290,12 +300,12 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<Types>> {
+    ) -> RpcResult<AppendResult<Types>> {
         let mut responses = self
             .stream_append(Box::pin(stream::once(async { rpc })), option)
             .await?;
         match responses.next().await {
-            Some(response) => Ok(response?.into()),
+            Some(response) => response,
             None => Err(RPCError::Network(NetworkError::from_string(
                 "the peer closed the stream without a response",
             ))),
@@ -306,7 +316,7 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<Types>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<Types>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + openraft::OptionalSend + Unpin + 'static,
     {
@@ -321,15 +331,19 @@ impl RaftNetworkV2<Types> for PeerNetwork {
             let responses = match client.append(messages).await {
                 Ok(responses) => responses.into_inner(),
                 Err(status) => {
-                    // openraft backs off when it produces the next message, but a failed connect
-                    // never polls for one.
-                    tokio::time::sleep(RECONNECT_DELAY).await;
-                    return Err(to_rpc_error(status));
+                    let error = to_rpc_error(status);
+                    // openraft backs off only from an unreachable peer.
+                    if !matches!(error, RPCError::Unreachable(_)) {
+                        tokio::time::sleep(RECONNECT_DELAY).await;
+                    }
+                    return Err(error);
                 }
             };
             let responses = responses.map(|message| {
                 let message = message.map_err(to_rpc_error)?;
-                wire::decode_append_response(message.payload).map_err(decode_error)
+                let result = wire::decode_append_response(message.payload).map_err(decode_error)?;
+                // The wire format has no conflict hints, so the leader searches for the last match.
+                Ok(result.map_err(Into::into))
             });
             Ok(responses.boxed())
         })
@@ -398,9 +412,8 @@ impl RaftNetworkV2<Types> for PeerNetwork {
     ) -> RpcResult<TransferLeaderResponse<Types>> {
         let request = self.request(wire::encode_transfer(&rpc), &option);
         let mut client = self.client(ChannelKind::Control)?;
-        let response = client.transfer_leader(request).await;
-        let response = response.map_err(to_rpc_error)?;
-        wire::decode_transfer_response(response.into_inner().payload).map_err(decode_error)
+        let response = with_deadline(&option, client.transfer_leader(request)).await?;
+        wire::decode_transfer_response(response.payload).map_err(decode_error)
     }
 
     fn backoff(&self) -> Option<Backoff> {

@@ -112,7 +112,8 @@ impl PeerService {
                 "this controller has just restarted and cannot vote until an earlier leader lease has expired",
             ));
         }
-        let vote = wire::decode_vote(request.into_inner().payload).map_err(decode_error)?;
+        let vote = wire::decode_vote(request.into_inner().payload, &core.metrics().vote);
+        let vote = vote.map_err(decode_error)?;
         let response = match kind {
             VoteKind::Vote => core.engine.vote(vote).await.map_err(unavailable)?,
             VoteKind::PreVote => core.engine.pre_vote(vote).await.map_err(unavailable)?,
@@ -142,7 +143,7 @@ impl Peer for PeerService {
         let responses = responses.map(|response| match response {
             Ok(response) => Ok(RaftMessage {
                 envelope: None,
-                payload: wire::encode_append_response(&response),
+                payload: wire::encode_append_response(&response.map_err(Into::into)),
             }),
             Err(fatal) => Err(unavailable(fatal)),
         });
@@ -445,23 +446,39 @@ fn not_leader(core: &RaftNode) -> proto::NotLeader {
     }
 }
 
+/// Reports a replication stream as broken when it is dropped, unless it was closed. openraft cancels
+/// the reader when the responses are dropped, so the reader may never see the error.
+struct StreamGuard {
+    core: Arc<RaftNode>,
+    from: NodeId,
+    is_closed: bool,
+}
+
+impl Drop for StreamGuard {
+    fn drop(&mut self) {
+        if !self.is_closed {
+            self.core.on_stream_broken(self.from);
+        }
+    }
+}
+
 /// Decodes a replication stream. Stops at the first bad message, as later ones must not be applied.
 fn decode_appends(
     messages: Streaming<RaftMessage>,
     core: Arc<RaftNode>,
     from: NodeId,
 ) -> impl Stream<Item = AppendEntriesRequest<Types>> + Send + 'static {
-    futures_util::stream::unfold((messages, core), move |(mut messages, core)| async move {
-        let message = match messages.message().await {
-            Ok(message) => message?,
-            Err(status) => {
-                tracing::debug!(%status, "a log replication stream failed");
-                core.on_stream_broken(from);
-                return None;
-            }
-        };
-        match wire::decode_append(message.payload) {
-            Ok(request) => Some((request, (messages, core))),
+    let guard = StreamGuard {
+        core,
+        from,
+        is_closed: false,
+    };
+    futures_util::stream::unfold((messages, guard), |(mut messages, mut guard)| async move {
+        let message = messages.message().await;
+        guard.is_closed = matches!(message, Ok(None));
+        let failed = |status: &Status| tracing::debug!(%status, "a log replication stream failed");
+        match wire::decode_append(message.inspect_err(failed).ok()??.payload) {
+            Ok(request) => Some((request, (messages, guard))),
             Err(error) => {
                 tracing::error!(%error, "cannot decode log entries from a peer");
                 None

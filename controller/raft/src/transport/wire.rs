@@ -102,6 +102,9 @@ struct VoteRequestRow {
     last: Option<LogIdRow>,
     #[prost(bool, tag = "3")]
     transfer: bool,
+    /// The leader that authorized the transfer. Releases up to 0.3.0 neither send nor read it.
+    #[prost(message, optional, tag = "4")]
+    transfer_from: Option<VoteRow>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -335,17 +338,26 @@ pub(super) fn encode_vote(request: &VoteRequest<Types>) -> Bytes {
     let row = VoteRequestRow {
         vote: Some(put_vote(&request.vote)),
         last: request.last_log_id.as_ref().map(put_id),
-        transfer: request.leadership_transfer,
+        transfer: request.leadership_transfer_from.is_some(),
+        transfer_from: request.leadership_transfer_from.as_ref().map(put_vote),
     };
     encode_message(kind::VOTE, &row)
 }
 
-pub(super) fn decode_vote(bytes: Bytes) -> Result<VoteRequest<Types>, WireError> {
+/// Decodes a request to the voter whose vote is `own`. That is the authorizing leader's if an older
+/// controller campaigns for the next term by a transfer.
+pub(super) fn decode_vote(bytes: Bytes, own: &Vote) -> Result<VoteRequest<Types>, WireError> {
     let row: VoteRequestRow = decode_message(kind::VOTE, bytes)?;
+    let vote = get_vote(row.vote)?;
+    let is_successor = row.transfer && vote.leader_id.term == own.leader_id.term + 1;
+    let leadership_transfer_from = match row.transfer_from {
+        Some(from) => Some(get_vote(Some(from))?),
+        None => is_successor.then_some(*own),
+    };
     Ok(VoteRequest {
-        vote: get_vote(row.vote)?,
+        vote,
         last_log_id: row.last.map(get_id),
-        leadership_transfer: row.transfer,
+        leadership_transfer_from,
     })
 }
 

@@ -29,10 +29,50 @@ pub fn bypasses_proxy(server: &Uri, exceptions: &str) -> bool {
     matcher.build().intercept(server).is_none()
 }
 
+/// Removes the entries of `NO_PROXY` that kubectl ignores, and for which kube rejects a kubeconfig,
+/// such as the empty one in `,localhost`.
+///
+/// # Safety
+/// No other thread may use the environment.
+#[allow(unsafe_code, reason = "kube reads the variable itself")]
+pub unsafe fn remove_invalid_entries() {
+    for name in ["NO_PROXY", "no_proxy"] {
+        if let Ok(list) = std::env::var(name) {
+            // SAFETY: as the caller guarantees.
+            unsafe { std::env::set_var(name, valid_entries(&list)) };
+        }
+    }
+}
+
+fn valid_entries(list: &str) -> String {
+    let is_valid = |entry: &&str| {
+        let address = entry
+            .split_once('/')
+            .filter(|(_, bits)| bits.parse::<u8>().is_ok());
+        let address = address.map_or(*entry, |(address, _)| address);
+        *entry == "*"
+            || address.parse::<std::net::IpAddr>().is_ok()
+            || entry.parse::<Uri>().is_ok_and(|it| it.host().is_some())
+    };
+    let entries = Vec::from_iter(list.split(',').map(str::trim).filter(is_valid));
+    if entries.contains(&"*") {
+        "*".to_owned()
+    } else {
+        entries.join(",")
+    }
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn entries_that_name_no_host_are_removed() {
+        let valid = "localhost,.corp.example,*.a.example:443,10.0.0.0/8,::1,fd00::/8";
+        assert_eq!(valid_entries(&format!(",{valid}, ,<local>,a b,")), valid);
+        assert_eq!(valid_entries("a, *"), "*");
+    }
 
     #[test]
     fn no_proxy_is_interpreted_as_in_kubectl() {

@@ -78,10 +78,21 @@ fn append_responses_match_golden_bytes() {
 #[test]
 fn votes_match_golden_bytes() {
     let mut request = VoteRequest::<Types>::new(sample_vote(), Some(id(3)));
-    request.leadership_transfer = true;
+    let leader = Vote::from_leader_id(LeaderId::new(3, 2), true);
+    request.leadership_transfer_from = Some(leader);
     let bytes = encode_vote(&request);
-    check("vote", &bytes);
-    assert_eq!(decode_vote(bytes).unwrap(), request);
+    check("vote-authorized", &bytes);
+    assert_eq!(decode_vote(bytes.clone(), &sample_vote()).unwrap(), request);
+
+    // Older controllers skip the last field, and send none.
+    let mut row: VoteRequestRow = decode_message(kind::VOTE, bytes).unwrap();
+    row.transfer_from = None;
+    let released = encode_message(kind::VOTE, &row);
+    check("vote", &released);
+    assert_eq!(decode_vote(released.clone(), &leader).unwrap(), request);
+    let late = decode_vote(released, &sample_vote()).unwrap();
+    assert_eq!(late.leadership_transfer_from, None);
+
     let response = VoteResponse::<Types>::new(sample_vote(), Some(id(3)), true);
     let bytes = encode_vote_response(&response);
     check("voted", &bytes);
@@ -147,7 +158,7 @@ fn snapshots_match_golden_bytes() {
 fn unknown_formats_and_kinds_are_rejected() {
     let bytes = encode_leader_request(LeaderRequest::Remove(7));
     assert!(matches!(
-        decode_vote(bytes.clone()),
+        decode_vote(bytes.clone(), &sample_vote()),
         Err(WireError::Kind {
             found: 9,
             expected: 3
