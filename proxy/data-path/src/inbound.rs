@@ -4,7 +4,6 @@
 //! The mesh port accepts both mTLS from peers, which carries `maille/1`, and unmeshed connections
 //! that were redirected from an application port. The original destination distinguishes them.
 
-mod authenticate;
 mod authorize;
 mod demux;
 mod connection;
@@ -12,20 +11,16 @@ mod interop;
 mod kubelet;
 mod mesh;
 mod opaque;
-mod open_request;
 mod plain;
 mod port;
-mod rate_limit;
 mod request;
 
-pub(crate) use authenticate::authenticate as authenticate_request;
 pub use demux::InboundDemux;
 pub use kubelet::KubeletProbes;
-pub(crate) use open_request::{Admission, OpenRequest, ReceivedHead};
-pub(crate) use rate_limit::{acquire_tokens, wait_for_tokens};
 
 use crate::auth::{Authenticator, AuthorizerClient};
 use crate::shared::{WorkerContext, accept_all};
+use futures_util::future::BoxFuture;
 use port::ClientCache;
 use proxy_core::config::ClientAddress;
 use proxy_core::util::dns_client::HostResolver;
@@ -152,16 +147,18 @@ impl Inbound {
     }
 
     /// Serves the connections of `listener` until the drain begins.
-    pub async fn run(self: Arc<Self>, listener: TcpListener) {
-        let (tasks, drain) = (self.shared.tasks.clone(), self.shared.drain.clone());
-        let (inbound, draining) = (self.clone(), drain.started());
-        let accepting = accept_all(tasks, drain, listener, move |stream, client| {
-            inbound.clone().serve(stream, client)
-        });
-        tokio::select! {
-            () = accepting => {}
-            () = draining => {}
-        }
+    pub fn run(self: Arc<Self>, listener: TcpListener) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (tasks, drain) = (self.shared.tasks.clone(), self.shared.drain.clone());
+            let (inbound, draining) = (self.clone(), drain.started());
+            let accepting = accept_all(tasks, drain, listener, move |stream, client| {
+                inbound.clone().serve(stream, client)
+            });
+            tokio::select! {
+                () = accepting => {}
+                () = draining => {}
+            }
+        })
     }
 
     /// Serves one connection until it closes.

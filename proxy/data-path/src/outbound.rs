@@ -16,6 +16,7 @@ pub use uid_map::UidMap;
 
 use crate::router::{RESOLVE_TIMEOUT, Router};
 use crate::shared::{WorkerContext, accept_all};
+use futures_util::future::BoxFuture;
 use listeners::BindingCache;
 use parking_lot::Mutex;
 use proxy_core::telemetry::metrics::Direction;
@@ -78,13 +79,15 @@ impl Outbound {
 
     /// Serves redirected connections from `listener`. Continues during a drain, because the
     /// workload still runs.
-    pub async fn run(self: Arc<Self>, listener: TcpListener) {
-        let (tasks, drain) = (self.shared.tasks.clone(), self.shared.drain.clone());
-        let outbound = self.clone();
-        accept_all(tasks, drain, listener, move |stream, _| {
-            outbound.clone().serve(stream)
+    pub fn run(self: Arc<Self>, listener: TcpListener) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (tasks, drain) = (self.shared.tasks.clone(), self.shared.drain.clone());
+            let outbound = self.clone();
+            accept_all(tasks, drain, listener, move |stream, _| {
+                outbound.clone().serve(stream)
+            })
+            .await;
         })
-        .await;
     }
 
     /// Serves one redirected connection until it closes.

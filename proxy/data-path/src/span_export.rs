@@ -11,6 +11,7 @@ pub(crate) use otlp::{PREFIX_BYTES, frame};
 
 use crate::router::{ClientInfo, Destination, RESOLVE_TIMEOUT, Router};
 use crate::shared::WorkerContext;
+use futures_util::future::BoxFuture;
 use otlp::ExportError;
 use proxy_core::telemetry::metrics::{Direction, Metrics};
 use proxy_core::util::dns_client::HostResolver;
@@ -61,17 +62,19 @@ impl SpanExporter {
     }
 
     /// Exports the spans of `queue` until shutdown, and then those that remain.
-    pub async fn run(self, queue: Receiver<Span>) {
-        let stopping = self.shared.tasks.stopping();
-        let flush_expired = async {
-            stopping.cancelled().await;
-            sleep(FLUSH_TIMEOUT).await;
-        };
-        tokio::select! {
-            () = self.export_all(queue) => {}
-            () = self.subscribe_to_collector() => {}
-            () = flush_expired => {}
-        }
+    pub fn run(self, queue: Receiver<Span>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let stopping = self.shared.tasks.stopping();
+            let flush_expired = async {
+                stopping.cancelled().await;
+                sleep(FLUSH_TIMEOUT).await;
+            };
+            tokio::select! {
+                () = self.export_all(queue) => {}
+                () = self.subscribe_to_collector() => {}
+                () = flush_expired => {}
+            }
+        })
     }
 
     /// Keeps the collector's endpoints in the snapshot. Otherwise the first export would depend on

@@ -57,7 +57,7 @@ impl GatewayWorkers {
         };
         let server = GatewayServer::new(context, self.settings.clone());
         tasks.spawn_vital_until_stopped("gateway", async move {
-            server.run(report).await;
+            server.run(Box::new(report)).await;
             std::future::pending().await
         });
     }

@@ -1,17 +1,16 @@
-//! Enforces the policies of a listener or a route: JWT verification, authorization and rate limits.
+//! The policies of a listener or a route, bound to their token buckets and counters.
 
-use super::GatewayServer;
-use crate::inbound::authenticate_request;
+use crate::policy::{PolicySet, require_allowed};
 use crate::rate_limit::PolicyLimiter;
 use crate::shared::WorkerContext;
 use http::request::Parts;
 use prometheus_client::metrics::counter::Counter;
 use proxy_core::telemetry::metrics::{AuthorizationLabels, Metrics};
 use proxy_core::telemetry::record::Record;
-use proxy_rules::jwt::{Claims, TokenError};
-use proxy_rules::policy::{ClientAttributes, Denial, RequestAttributes, Verdict, authorize};
+use proxy_rules::jwt::{Claims, JwtVerifier};
+use proxy_rules::policy::{ClientAttributes, RequestAttributes, Verdict, authorize};
 use proxy_rules::snapshot::{GatewayPolicy, InboundPort};
-use proxy_wire::http::{Body, Failure};
+use proxy_wire::http::Failure;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -21,6 +20,7 @@ pub(super) struct BoundPolicy {
     pub(super) access: Arc<InboundPort>,
     pub(super) limiters: Vec<PolicyLimiter>,
     port: u16,
+    metrics: Metrics,
     /// Counts the allowed requests. `None` if there is nothing to authorize.
     allowed: Option<Arc<Counter>>,
 }
@@ -37,6 +37,7 @@ impl BoundPolicy {
                 .map(|it| shared.limiter.policy(it, metrics))
                 .collect(),
             port,
+            metrics: metrics.clone(),
             allowed: has_rules.then(|| counter(metrics, port, "allow", "")),
         }
     }
@@ -46,39 +47,9 @@ impl BoundPolicy {
         Arc::ptr_eq(&self.access, &other.access)
     }
 
-    /// Fails unless a request from `client` is authenticated and allowed. Records the policy that
-    /// decides.
-    pub(super) fn authorize_request(
-        &self,
-        server: &GatewayServer,
-        client: ClientAttributes<'_>,
-        (head, body): (&mut Parts, &mut Body),
-        record: &mut Record,
-    ) -> Result<(), Failure> {
-        // A route without its own JWT policy uses the claims that the listener's has verified.
-        if let Some(verifier) = &self.access.jwt {
-            head.extensions.remove::<Claims>();
-            authenticate_request(verifier, head, body, &server.settings.key_refresh)?;
-        }
-        if self.allowed.is_some() {
-            let request = RequestAttributes::new(head, head.extensions.get::<Claims>());
-            match self.authorize(&server.shared.metrics, client, Some(request), record) {
-                Verdict::Allow(_) | Verdict::Audit(_) => {}
-                Verdict::Deny(Denial::Unauthenticated(_)) => {
-                    let error = head.extensions.get::<TokenError>().copied();
-                    let error = error.unwrap_or(TokenError::Missing);
-                    return Err(Failure::Unauthenticated(error));
-                }
-                Verdict::Deny(_) => return Err(Failure::Denied),
-            }
-        }
-        Ok(())
-    }
-
     /// Authorizes a request, or a connection if `request` is `None`. Counts and records the result.
     pub(super) fn authorize(
         &self,
-        metrics: &Metrics,
         client: ClientAttributes<'_>,
         request: Option<RequestAttributes<'_>>,
         record: &mut Record,
@@ -89,15 +60,38 @@ impl BoundPolicy {
         };
         record.policy = verdict.policy().map(Into::into);
         if let Verdict::Deny(denial) = verdict {
-            counter(metrics, self.port, "deny", denial.policy()).inc();
+            counter(&self.metrics, self.port, "deny", denial.policy()).inc();
             return verdict;
         }
         allowed.inc();
         if let Some(policy) = verdict.audit() {
-            counter(metrics, self.port, "audit", policy).inc();
+            counter(&self.metrics, self.port, "audit", policy).inc();
             record.audit = Some(policy.into());
         }
         verdict
+    }
+}
+
+impl PolicySet for BoundPolicy {
+    fn verifier(&self) -> Option<&JwtVerifier> {
+        self.access.jwt.as_deref()
+    }
+
+    fn authorize_request(
+        &self,
+        client: ClientAttributes<'_>,
+        head: &mut Parts,
+        record: &mut Record,
+    ) -> Result<(), Failure> {
+        if self.allowed.is_none() {
+            return Ok(());
+        }
+        let request = RequestAttributes::new(head, head.extensions.get::<Claims>());
+        require_allowed(self.authorize(client, Some(request), record), head)
+    }
+
+    fn limiters(&self) -> &[PolicyLimiter] {
+        &self.limiters
     }
 }
 

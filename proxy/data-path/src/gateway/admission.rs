@@ -1,13 +1,13 @@
 //! Applies the policies of a listener and a route to a request, also while the request is open.
 
 use super::GatewayServer;
-use super::access::{BoundPolicy, outside_client};
+use super::access::outside_client;
 use super::auth::checks_of;
 use super::bindings::HostView;
 use super::client_certificate::ClientCertificate;
 use super::route_selection::SelectedRoute;
-use crate::inbound::{Admission, OpenRequest, ReceivedHead, acquire_tokens};
-use crate::rate_limit::{LimitedRequest, PendingTokens, PolicyLimiter};
+use crate::policy::{Admission, OpenRequest, ReceivedHead, admit};
+use crate::rate_limit::PendingTokens;
 use crate::shared::WorkerContext;
 use http::header::HOST;
 use http::request::Parts;
@@ -48,14 +48,22 @@ impl EdgeAdmission {
         record: &mut Record,
     ) -> Result<AdmittedRequest<'a>, Failure> {
         let received = ReceivedHead::new(head);
-        let mut pending = self.enforce(view.policy.as_ref().as_slice(), head, body, record)?;
+        let (client, refresh) = (self.client(), &self.server.settings.key_refresh);
+        let of_listener = view.policy.as_ref();
+        let mut pending = admit(
+            of_listener.as_slice(),
+            client,
+            refresh,
+            (head, body),
+            record,
+        )?;
         let route = SelectedRoute::select(&view.virtual_hosts, head)?;
         let policies = route.policies(view, head);
         if !policies.is_empty() {
             let mut routes = route.destination().routes.iter();
             let selected = routes.find_map(|it| it.routes.get(route.index));
             record.route = selected.map(|route| route.name.clone());
-            pending.extend(self.enforce(&policies, head, body, record)?);
+            pending.extend(admit(&policies, client, refresh, (head, body), record)?);
         }
         let open = received.admitted(head, self);
         body.fail_when_revoked(&open);
@@ -65,32 +73,6 @@ impl EdgeAdmission {
             pending,
             checks: checks_of(view.policy.iter().chain(policies)),
         })
-    }
-
-    fn enforce(
-        &self,
-        policies: &[&BoundPolicy],
-        head: &mut Parts,
-        body: &mut Body,
-        record: &mut Record,
-    ) -> Result<Vec<PendingTokens>, Failure> {
-        let mut limiters: Vec<&PolicyLimiter> = Vec::new();
-        for policy in policies {
-            policy.authorize_request(&self.server, self.client(), (head, body), record)?;
-            for limiter in &policy.limiters {
-                // The rules of one route each have its limits, but a request takes one token.
-                let name = &limiter.policy.name;
-                if limiters.iter().all(|known| known.policy.name != *name) {
-                    limiters.push(limiter);
-                }
-            }
-        }
-        let request = LimitedRequest {
-            head,
-            identity: None,
-            address: self.address,
-        };
-        acquire_tokens(limiters, &request, record)
     }
 }
 

@@ -104,7 +104,7 @@ pub(super) fn authorize_connection(
 ) -> Result<(), Failure> {
     let (shared, attributes) = (&client.server.shared, outside_client(client.address.ip()));
     let policy = BoundPolicy::new(policy, client.port, shared);
-    let verdict = policy.authorize(&shared.metrics, attributes, None, record);
+    let verdict = policy.authorize(attributes, None, record);
     verdict.is_allowed().then_some(()).ok_or(Failure::Denied)
 }
 

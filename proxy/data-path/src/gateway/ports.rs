@@ -2,6 +2,7 @@
 
 use super::{GatewayServer, connection, gateway_in};
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use proxy_core::util::handover::PortScope;
 use proxy_core::util::net;
 use proxy_rules::snapshot::Gateway;
@@ -13,6 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+
+/// Receives the Gateway, and the errors of the ports that are not open.
+type PortReport = Box<dyn FnMut(Option<&Arc<Gateway>>, &[String]) + Send>;
 
 /// How often to retry an address that cannot be bound.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,35 +34,34 @@ type OpenPorts = HashMap<(IpAddr, u16), CancellationToken>;
 
 impl GatewayServer {
     /// Keeps the ports in sync with the snapshot until the drain begins. After every pass, calls
-    /// `report` with the Gateway and the errors of the ports that are not open.
-    pub async fn run(
-        self: Arc<Self>,
-        mut report: impl FnMut(Option<&Arc<Gateway>>, &[String]) + Send + 'static,
-    ) {
-        let mut snapshots = self.shared.resolver.snapshots().clone();
-        let mut draining = pin!(self.shared.drain.started());
-        let (mut open, mut errors) = (OpenPorts::new(), Vec::new());
-        let mut applied: Option<Arc<Gateway>> = None;
-        loop {
-            let gateway = gateway_in(&snapshots.borrow_and_update());
-            // An idle worker must not retain old routes.
-            drop(self.sync_bindings());
-            let is_new = applied.as_ref().map(Arc::as_ptr) != gateway.as_ref().map(Arc::as_ptr);
-            if is_new || !errors.is_empty() {
-                let current = self.reconcile(&mut open, gateway.as_deref());
-                for error in current.iter().filter(|error| !errors.contains(*error)) {
-                    tracing::warn!("{error}");
+    /// `report`.
+    pub fn run(self: Arc<Self>, mut report: PortReport) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut snapshots = self.shared.resolver.snapshots().clone();
+            let mut draining = pin!(self.shared.drain.started());
+            let (mut open, mut errors) = (OpenPorts::new(), Vec::new());
+            let mut applied: Option<Arc<Gateway>> = None;
+            loop {
+                let gateway = gateway_in(&snapshots.borrow_and_update());
+                // An idle worker must not retain old routes.
+                drop(self.sync_bindings());
+                let is_new = applied.as_ref().map(Arc::as_ptr) != gateway.as_ref().map(Arc::as_ptr);
+                if is_new || !errors.is_empty() {
+                    let current = self.reconcile(&mut open, gateway.as_deref());
+                    for error in current.iter().filter(|error| !errors.contains(*error)) {
+                        tracing::warn!("{error}");
+                    }
+                    errors = current;
                 }
-                errors = current;
+                applied = gateway;
+                report(applied.as_ref(), &errors);
+                tokio::select! {
+                    () = draining.as_mut() => return,
+                    changed = snapshots.changed() => if changed.is_err() { return },
+                    () = tokio::time::sleep(RETRY_INTERVAL), if !errors.is_empty() => {}
+                }
             }
-            applied = gateway;
-            report(applied.as_ref(), &errors);
-            tokio::select! {
-                () = draining.as_mut() => return,
-                changed = snapshots.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(RETRY_INTERVAL), if !errors.is_empty() => {}
-            }
-        }
+        })
     }
 
     /// Closes the sockets that `gateway` does not have, and opens the missing ones.

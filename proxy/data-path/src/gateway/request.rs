@@ -13,7 +13,8 @@ use super::http_policy::PolicyExchange;
 use super::opening::TlsSession;
 use super::path::{normalize_target, preserved_target};
 use super::termination::ClientValidator;
-use crate::inbound::wait_for_tokens;
+use crate::auth::ResponseHeaders;
+use crate::policy::wait_for_tokens;
 use crate::router::{ClientInfo, RecordedRequest};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -68,6 +69,28 @@ pub(super) struct ConnectionHost {
 
 /// A request that may be routed.
 type Admitted<'a> = (AdmittedRequest<'a>, ClientInfo, RecordedRequest);
+/// A request or the response that rejects it, and its HTTP policies.
+type Admission<'a> = (
+    ControlFlow<Response<Body>, Admitted<'a>>,
+    Option<Box<PolicyExchange<'a>>>,
+);
+
+/// The reason why an admitted request is not routed.
+enum Rejection {
+    Failed(Failure),
+    /// The response of an authorizer, or a challenge for a password.
+    Denied(Box<Response<Body>>),
+}
+
+impl Rejection {
+    fn respond(self, request: RecordedRequest) -> Response<Body> {
+        let guard = ResponseGuard::new(request.recorder);
+        match self {
+            Self::Failed(failure) => guard.fail(failure, request.style),
+            Self::Denied(response) => guard.attach(*response),
+        }
+    }
+}
 
 impl Handler for EdgeHandler {
     async fn handle(&self, request: BoxedRequest) -> Result<Response<Body>, Reason> {
@@ -80,46 +103,26 @@ impl Handler for EdgeHandler {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
             return Ok(response);
         };
-        let mut exchange = None;
-        let mut response = match self.admit(&view, &host, request, &mut exchange) {
-            ControlFlow::Continue((admitted, client, mut request)) => 'routing: {
-                if !admitted.pending.is_empty() {
-                    // Boxed, because few requests wait.
-                    let waiting = wait_for_tokens(admitted.pending, &mut request.recorder.record);
-                    if let Err(failure) = Box::pin(waiting).await {
-                        let guard = ResponseGuard::new(request.recorder);
-                        break 'routing guard.fail(failure, request.style);
-                    }
-                }
-                let mut granted = None;
-                if !admitted.checks.is_empty() {
-                    let routed = RoutedRequest {
-                        server: &self.client.server,
-                        destination: (self.client.local, self.client.port).into(),
-                        view: &view,
-                        route: &admitted.route,
-                    };
-                    match Box::pin(routed.enforce(&admitted.checks, &mut request)).await {
-                        ControlFlow::Continue(headers) => granted = Some(headers),
-                        ControlFlow::Break(response) => {
-                            break 'routing ResponseGuard::new(request.recorder).attach(response);
-                        }
-                    }
-                }
-                if let Some(exchange) = &exchange
-                    && let Err(failure) = exchange.prepare_request(&mut request)
+        let (admission, exchange) = self.admit(&view, &host, request);
+        let mut response = match admission {
+            ControlFlow::Continue((mut admitted, client, mut request)) => {
+                match self
+                    .check(&view, &mut admitted, exchange.as_deref(), &mut request)
+                    .await
                 {
-                    break 'routing ResponseGuard::new(request.recorder)
-                        .fail(failure, request.style);
+                    Ok(granted) => {
+                        let (router, destination) =
+                            (&self.client.server.router, admitted.route.destination());
+                        let mut response =
+                            router.route_recorded(destination, &client, request).await;
+                        response.body_mut().fail_when_revoked(&admitted.open);
+                        if let Some(headers) = granted {
+                            headers.add_to(&mut response);
+                        }
+                        response
+                    }
+                    Err(rejection) => rejection.respond(request),
                 }
-                let (router, destination) =
-                    (&self.client.server.router, admitted.route.destination());
-                let mut response = router.route_recorded(destination, &client, request).await;
-                response.body_mut().fail_when_revoked(&admitted.open);
-                if let Some(headers) = granted {
-                    headers.add_to(&mut response);
-                }
-                response
             }
             ControlFlow::Break(response) => response,
         };
@@ -212,8 +215,7 @@ impl EdgeHandler {
         view: &'a HostView,
         host: &ConnectionHost,
         mut request: BoxedRequest,
-        exchange: &mut Option<Box<PolicyExchange<'a>>>,
-    ) -> ControlFlow<Response<Body>, Admitted<'a>> {
+    ) -> Admission<'a> {
         let (shared, mut client) = (&self.client.server.shared, host.client.clone());
         let style = ResponseStyle::from_request(&request);
         let kind = style.record_kind();
@@ -247,7 +249,10 @@ impl EdgeHandler {
         }
         self.watch_body(&mut head, &mut body, style);
         if let Some(response) = answer_challenge(view.acme_challenge.as_deref(), &head, style) {
-            return ControlFlow::Break(ResponseGuard::new(recorder).attach(response));
+            return (
+                ControlFlow::Break(ResponseGuard::new(recorder).attach(response)),
+                None,
+            );
         }
         let address = record.client.address.unwrap_or(self.client.address).ip();
         let certificate = self
@@ -269,8 +274,8 @@ impl EdgeHandler {
             Err(failure) => Err(failure),
         };
         let route = selected.as_ref().ok().map(|it| &it.route);
-        *exchange = PolicyExchange::select(view, route, &head, style);
-        if let Some(exchange) = exchange {
+        let mut exchange = PolicyExchange::select(view, route, &head, style);
+        if let Some(exchange) = &mut exchange {
             let started = exchange.start(&mut head, address, certificate.as_deref());
             selected = selected.and_then(|admitted| {
                 started?;
@@ -278,7 +283,7 @@ impl EdgeHandler {
                 Ok(admitted)
             });
         }
-        match selected {
+        let admission = match selected {
             Ok(admitted) => {
                 let request = RecordedRequest {
                     head,
@@ -290,7 +295,43 @@ impl EdgeHandler {
                 ControlFlow::Continue((admitted, client, request))
             }
             Err(failure) => ControlFlow::Break(ResponseGuard::new(recorder).fail(failure, style)),
+        };
+        (admission, exchange)
+    }
+
+    /// Runs the steps that may wait. Returns the headers that the checks add to the response.
+    async fn check(
+        &self,
+        view: &HostView,
+        admitted: &mut AdmittedRequest<'_>,
+        exchange: Option<&PolicyExchange<'_>>,
+        request: &mut RecordedRequest,
+    ) -> Result<Option<ResponseHeaders>, Rejection> {
+        if !admitted.pending.is_empty() {
+            let pending = std::mem::take(&mut admitted.pending);
+            // Boxed, because few requests wait.
+            let waiting = Box::pin(wait_for_tokens(pending, &mut request.recorder.record));
+            waiting.await.map_err(Rejection::Failed)?;
         }
+        let mut granted = None;
+        if !admitted.checks.is_empty() {
+            let routed = RoutedRequest {
+                server: &self.client.server,
+                destination: (self.client.local, self.client.port).into(),
+                view,
+                route: &admitted.route,
+            };
+            match Box::pin(routed.enforce(&admitted.checks, request)).await {
+                ControlFlow::Continue(headers) => granted = Some(headers),
+                ControlFlow::Break(response) => return Err(Rejection::Denied(Box::new(response))),
+            }
+        }
+        if let Some(exchange) = exchange {
+            exchange
+                .prepare_request(request)
+                .map_err(Rejection::Failed)?;
+        }
+        Ok(granted)
     }
 
     /// Applies the body timeout. Drops the trailers, which some servers merge into the headers.

@@ -2,6 +2,7 @@
 
 use super::{ConnectionAddrs, Inbound, InboundKind, mesh};
 use crate::shared::{ProcessContext, accept_all};
+use futures_util::future::BoxFuture;
 use proxy_core::telemetry::metrics::Direction;
 use proxy_core::util::net;
 use proxy_wire::tls;
@@ -44,16 +45,18 @@ impl InboundDemux {
     }
 
     /// Serves the connections of `listener` until the drain begins.
-    pub async fn run(self: Arc<Self>, listener: TcpListener) {
-        let (tasks, drain) = (self.process.tasks.clone(), self.process.drain.clone());
-        let (demux, draining) = (self.clone(), drain.started());
-        let accepting = accept_all(tasks, drain, listener, move |stream, client| {
-            demux.clone().serve(stream, client)
-        });
-        tokio::select! {
-            () = accepting => {}
-            () = draining => {}
-        }
+    pub fn run(self: Arc<Self>, listener: TcpListener) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (tasks, drain) = (self.process.tasks.clone(), self.process.drain.clone());
+            let (demux, draining) = (self.clone(), drain.started());
+            let accepting = accept_all(tasks, drain, listener, move |stream, client| {
+                demux.clone().serve(stream, client)
+            });
+            tokio::select! {
+                () = accepting => {}
+                () = draining => {}
+            }
+        })
     }
 
     /// Serves one connection until it closes.

@@ -1,8 +1,8 @@
 //! A connection's cached view of one port: its policy, application and counters. The view is
 //! rebuilt when the config changes.
 
-use super::open_request::Admission;
 use super::{ConnectionAddrs, Inbound};
+use crate::policy::Admission;
 use crate::rate_limit::PolicyLimiter;
 use crate::shared::WorkerContext;
 use http::HeaderValue;
@@ -182,7 +182,7 @@ impl PortView {
         Self {
             linkerd_client_id: linkerd_name.and_then(|name| name.try_into().ok()),
             policy: inbound.port(port).clone(),
-            rate_limits: super::rate_limit::limiters(shared, &inbound, port),
+            rate_limits: limiters(shared, &inbound, port),
             inbound,
             port,
             application,
@@ -284,4 +284,17 @@ impl PortView {
         };
         self.metrics.authorization(&labels).inc();
     }
+}
+
+/// Returns the limiters of a port's policies.
+fn limiters(
+    shared: &WorkerContext,
+    inbound: &snapshot::InboundResource,
+    port: u16,
+) -> Vec<PolicyLimiter> {
+    let policies = inbound.rate_limits.iter();
+    policies
+        .filter(|policy| policy.all_ports || policy.ports.contains(&port))
+        .map(|policy| shared.limiter.policy(policy, &shared.metrics))
+        .collect()
 }

@@ -1,12 +1,9 @@
 //! Inbound HTTP requests: authorization, filters and forwarding to the application.
 
-use super::authenticate::authenticate;
-use super::authorize::authorize;
-use super::open_request::ReceivedHead;
 use super::port::{PortAdmission, PortView};
-use super::rate_limit::{enforce_rate_limits, wait_for_tokens};
 use super::{ConnectionAddrs, Inbound};
 use crate::auth::CheckedRequest;
+use crate::policy::{ReceivedHead, admit, wait_for_tokens};
 use h2::Reason;
 use http::{HeaderMap, HeaderValue, Request, Response, Version};
 use parking_lot::Mutex;
@@ -194,18 +191,10 @@ impl InboundCaller {
         strip_identity_headers(&mut head.headers);
         set_linkerd_client_id(view, &mut head.headers);
         let received = ReceivedHead::new(&head);
-        if let Some(verifier) = &view.policy.jwt {
-            authenticate(
-                verifier,
-                &mut head,
-                &mut body,
-                &self.inbound.settings.key_refresh,
-            )?;
-        }
-        authorize(view, &mut head, record)?;
+        let (client, refresh) = (view.client(), &self.inbound.settings.key_refresh);
+        let pending = admit(&[&**view], client, refresh, (&mut head, &mut body), record)?;
         let open = received.admitted(&head, PortAdmission(self.inbound.clone(), view.clone()));
         body.fail_when_revoked(&open);
-        let pending = enforce_rate_limits(self, view, &head, record)?;
         if !pending.is_empty() {
             // Boxed, because few requests wait.
             Box::pin(wait_for_tokens(pending, record)).await?;

@@ -2,6 +2,7 @@
 
 use super::{Outbound, SourceResolver};
 use crate::shared::{ProcessContext, accept_all};
+use futures_util::future::BoxFuture;
 use proxy_core::util::net;
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
@@ -31,13 +32,15 @@ impl OutboundDemux {
 
     /// Serves redirected connections from `listener`. Continues during a drain, because the
     /// workloads still run.
-    pub async fn run(self: Arc<Self>, listener: TcpListener) {
-        let (tasks, drain) = (self.process.tasks.clone(), self.process.drain.clone());
-        let demux = self.clone();
-        accept_all(tasks, drain, listener, move |stream, _| {
-            demux.clone().serve(stream)
+    pub fn run(self: Arc<Self>, listener: TcpListener) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (tasks, drain) = (self.process.tasks.clone(), self.process.drain.clone());
+            let demux = self.clone();
+            accept_all(tasks, drain, listener, move |stream, _| {
+                demux.clone().serve(stream)
+            })
+            .await;
         })
-        .await;
     }
 
     async fn serve(self: Arc<Self>, stream: TcpStream) {

@@ -1,6 +1,7 @@
 //! Explicit listeners, which are opened and closed to match the control plane's config.
 
 use super::Outbound;
+use futures_util::future::BoxFuture;
 use proxy_core::util::net;
 use proxy_rules::snapshot::ExplicitListener;
 use std::collections::HashMap;
@@ -23,52 +24,54 @@ impl Outbound {
     /// Keeps the explicit listeners in sync with the snapshot. With `reuse_port`, each worker has
     /// its own socket on the same address. Signals `ready` once the listeners of the first snapshot
     /// are open.
-    pub async fn reconcile_listeners(
+    pub fn reconcile_listeners(
         self: Arc<Self>,
         reuse_port: bool,
         ready: oneshot::Sender<()>,
-    ) {
-        let mut ready = Some(ready);
-        let mut snapshots = self.shared.resolver.snapshots().clone();
-        let worker = self.shared.resolver.upstreams().register_worker();
-        let mut open: HashMap<SocketAddr, OpenListener> = HashMap::new();
-        loop {
-            let inbound = snapshots.borrow_and_update().inbound.clone();
-            let desired = inbound
-                .as_ref()
-                .map(|inbound| inbound.upstreams.as_slice())
-                .unwrap_or_default();
-            open.retain(|listen, _| desired.iter().any(|upstream| upstream.listen == *listen));
-            let mut errors = Vec::new();
-            for upstream in desired {
-                if let Some(listener) = open.get(&upstream.listen) {
-                    // Keep the socket open, because clients would be refused while it is being
-                    // replaced.
-                    listener.target.send_replace(upstream.target.clone());
-                    continue;
-                }
-                match self.clone().listen(upstream, reuse_port) {
-                    Ok(listener) => drop(open.insert(upstream.listen, listener)),
-                    Err(error) => {
-                        errors.push(format!("cannot listen on {}: {error}", upstream.listen));
-                        let target = &*upstream.target;
-                        tracing::warn!(%error, listen = %upstream.listen, target, "cannot open an explicit listener; retrying");
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut ready = Some(ready);
+            let mut snapshots = self.shared.resolver.snapshots().clone();
+            let worker = self.shared.resolver.upstreams().register_worker();
+            let mut open: HashMap<SocketAddr, OpenListener> = HashMap::new();
+            loop {
+                let inbound = snapshots.borrow_and_update().inbound.clone();
+                let desired = inbound
+                    .as_ref()
+                    .map(|inbound| inbound.upstreams.as_slice())
+                    .unwrap_or_default();
+                open.retain(|listen, _| desired.iter().any(|upstream| upstream.listen == *listen));
+                let mut errors = Vec::new();
+                for upstream in desired {
+                    if let Some(listener) = open.get(&upstream.listen) {
+                        // Keep the socket open, because clients would be refused while it is being
+                        // replaced.
+                        listener.target.send_replace(upstream.target.clone());
+                        continue;
+                    }
+                    match self.clone().listen(upstream, reuse_port) {
+                        Ok(listener) => drop(open.insert(upstream.listen, listener)),
+                        Err(error) => {
+                            errors.push(format!("cannot listen on {}: {error}", upstream.listen));
+                            let target = &*upstream.target;
+                            tracing::warn!(%error, listen = %upstream.listen, target, "cannot open an explicit listener; retrying");
+                        }
                     }
                 }
+                worker.report(inbound.as_ref(), &errors);
+                if inbound.is_some()
+                    && errors.is_empty()
+                    && let Some(ready) = ready.take()
+                {
+                    // The receiver is gone if the process is shutting down.
+                    ready.send(()).ok();
+                }
+                tokio::select! {
+                    changed = snapshots.changed() => if changed.is_err() { return },
+                    () = tokio::time::sleep(RETRY_INTERVAL), if !errors.is_empty() => {}
+                }
             }
-            worker.report(inbound.as_ref(), &errors);
-            if inbound.is_some()
-                && errors.is_empty()
-                && let Some(ready) = ready.take()
-            {
-                // The receiver is gone if the process is shutting down.
-                ready.send(()).ok();
-            }
-            tokio::select! {
-                changed = snapshots.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(RETRY_INTERVAL), if !errors.is_empty() => {}
-            }
-        }
+        })
     }
 
     /// Opens a listener. The connections that it accepts outlive it.

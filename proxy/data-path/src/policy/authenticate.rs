@@ -1,4 +1,4 @@
-//! Verifies the JSON Web Token of an inbound request, before the request is authorized.
+//! Verifies the JSON Web Token of a request, before the request is authorized.
 
 use http::header::{CONNECTION, TRAILER};
 use http::request::Parts;
@@ -12,7 +12,7 @@ pub(super) struct TokenDeadline(pub(super) i64);
 
 /// Adds the extension `Claims` to a request, or else `TokenError`. Authorization then decides
 /// whether the request needs a token.
-pub(crate) fn authenticate(
+pub(super) fn authenticate(
     verifier: &JwtVerifier,
     head: &mut Parts,
     body: &mut Body,

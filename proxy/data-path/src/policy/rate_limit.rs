@@ -1,46 +1,13 @@
-//! Enforces a port's rate limit policies on an authorized request.
+//! Enforces rate limit policies on an authorized request.
 
-use super::port::PortView;
-use super::request::InboundCaller;
 use crate::rate_limit::{Acquired, LimitedRequest, PendingTokens, PolicyLimiter};
-use crate::shared::WorkerContext;
-use http::request::Parts;
 use proxy_core::telemetry::record::Record;
-use proxy_rules::snapshot::InboundResource;
 use proxy_wire::http::Failure;
 use std::time::Duration;
 
-/// Returns the limiters of a port's policies.
-pub(super) fn limiters(
-    shared: &WorkerContext,
-    inbound: &InboundResource,
-    port: u16,
-) -> Vec<PolicyLimiter> {
-    let policies = inbound.rate_limits.iter();
-    policies
-        .filter(|policy| policy.all_ports || policy.ports.contains(&port))
-        .map(|policy| shared.limiter.policy(policy, &shared.metrics))
-        .collect()
-}
-
 /// Fails if the request exceeds an enforced limit. Records the policy whose limit it exceeds.
 /// Returns the tokens that only the leader can grant.
-pub(super) fn enforce_rate_limits(
-    caller: &InboundCaller,
-    view: &PortView,
-    head: &Parts,
-    record: &mut Record,
-) -> Result<Vec<PendingTokens>, Failure> {
-    let request = LimitedRequest {
-        head,
-        identity: caller.peer.as_ref().map(|peer| &*peer.id),
-        address: caller.addrs.client.ip(),
-    };
-    acquire_tokens(&view.rate_limits, &request, record)
-}
-
-/// Like [`enforce_rate_limits`], for any list of policies.
-pub(crate) fn acquire_tokens<'a>(
+pub(super) fn acquire_tokens<'a>(
     limiters: impl IntoIterator<Item = &'a PolicyLimiter>,
     request: &LimitedRequest<'_>,
     record: &mut Record,
