@@ -23,15 +23,18 @@ pub(super) enum Cgroups {
 impl Cgroups {
     /// Finds the cgroup of this process, and enables limits for its children.
     pub(super) fn open() -> io::Result<Self> {
-        let membership = fs::read_to_string("/proc/self/cgroup")?;
-        if !Path::new(MOUNT).join("cgroup.controllers").exists() {
-            let [memory, cpu] = ["memory", "cpu"].map(|it| own_directory(&membership, it));
+        Self::open_at(Path::new(MOUNT), &fs::read_to_string("/proc/self/cgroup")?)
+    }
+
+    fn open_at(mount: &Path, membership: &str) -> io::Result<Self> {
+        if !mount.join("cgroup.controllers").exists() {
+            let [memory, cpu] = ["memory", "cpu"].map(|it| own_directory(mount, membership, it));
             return Ok(Self::V1 {
                 memory: memory?,
                 cpu: cpu?,
             });
         }
-        let mut directory = own_directory(&membership, "")?;
+        let mut directory = own_directory(mount, membership, "")?;
         if directory.ends_with(OWN_CHILD) {
             directory.pop();
         }
@@ -125,7 +128,7 @@ fn processes(directory: &Path) -> Vec<i32> {
 
 /// Returns this process's directory in the hierarchy of a v1 controller, or for `""` in the unified
 /// one. Runtimes mount either the whole hierarchy or only the container's part.
-fn own_directory(membership: &str, controller: &str) -> io::Result<PathBuf> {
+fn own_directory(mount: &Path, membership: &str, controller: &str) -> io::Result<PathBuf> {
     let path = membership.lines().find_map(|line| {
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
         controllers
@@ -133,7 +136,7 @@ fn own_directory(membership: &str, controller: &str) -> io::Result<PathBuf> {
             .any(|it| it == controller)
             .then_some(path)
     });
-    let mount = Path::new(MOUNT).join(controller);
+    let mount = mount.join(controller);
     let nested = mount.join(path.unwrap_or_default().trim_start_matches('/'));
     let own = std::process::id().cast_signed();
     let found = [nested, mount]
@@ -141,4 +144,62 @@ fn own_directory(membership: &str, controller: &str) -> io::Result<PathBuf> {
         .find(|it| processes(it).contains(&own));
     found
         .ok_or_else(|| io::Error::other(format!("{MOUNT}/{controller} does not list this process")))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    /// Checks the files for a pod with a CPU limit, given those of the container's cgroups.
+    fn check(membership: &str, existing: &[&str], expected: &[(&str, &str)]) {
+        let (mount, pid) = (tempfile::tempdir().unwrap(), std::process::id().to_string());
+        for path in existing.iter().map(|it| mount.path().join(it)) {
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, &pid).unwrap();
+        }
+        let settings = NodeProxySettings {
+            memory_limit_bytes: 4096,
+            cpu_limit_millis: 500,
+            ..NodeProxySettings::default()
+        };
+        let cgroups = Cgroups::open_at(mount.path(), membership).unwrap();
+        cgroups.configure("a", &settings).unwrap();
+        assert_eq!(cgroups.pods(), [("a".to_owned(), false)]);
+        for (path, content) in expected {
+            let found = fs::read_to_string(mount.path().join(path)).unwrap();
+            assert_eq!(found, content.replace("PID", &pid), "{path}");
+        }
+    }
+
+    #[test]
+    fn with_cgroup_v2_the_daemon_moves_beside_its_proxies() {
+        let limits = [
+            ("pod/cgroup.subtree_control", "+memory +cpu"),
+            ("pod/daemon/cgroup.procs", "PID"),
+            ("pod/proxy-a/memory.max", "4096"),
+            ("pod/proxy-a/cpu.max", "50000"),
+        ];
+        check(
+            "0::/pod",
+            &["cgroup.controllers", "pod/cgroup.procs"],
+            &limits,
+        );
+        // A restarted daemon is in the child already.
+        check(
+            "0::/pod/daemon",
+            &["cgroup.controllers", "pod/daemon/cgroup.procs"],
+            &limits,
+        );
+    }
+
+    #[test]
+    fn with_cgroup_v1_a_mount_may_have_only_the_containers_part() {
+        let limits = [
+            ("memory/proxy-a/memory.limit_in_bytes", "4096"),
+            ("cpu/pod/proxy-a/cpu.cfs_quota_us", "50000"),
+        ];
+        let existing = ["memory/cgroup.procs", "cpu/pod/cgroup.procs"];
+        check("4:memory:/pod\n3:cpu,cpuacct:/pod", &existing, &limits);
+    }
 }

@@ -14,6 +14,7 @@ mod ruleset_version;
 mod cgroups;
 mod layout;
 mod rules;
+mod decision;
 mod launch;
 mod pod;
 mod stream;

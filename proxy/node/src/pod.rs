@@ -1,7 +1,10 @@
 //! Brings one pod to its assigned step, and keeps it there. Each pass starts from the stored state,
-//! so that a daemon continues wherever another has stopped.
+//! so that a daemon continues wherever another has stopped. `decision` chooses what it does.
 
 use super::cgroups::Cgroups;
+use super::decision::{
+    self, Action, Convergence, Observation, PodNetwork, ProxyAction, RulesChange,
+};
 use super::launch::{self, StartingProxy};
 use super::layout::{self, DaemonId, PodDirectory, PodState, ProxyRecord};
 use super::process::ProcessId;
@@ -13,6 +16,7 @@ use super::{plaintext, rules};
 use anyhow::{Context, bail};
 use futures_util::future::OptionFuture;
 use rustix::process::Signal;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, watch};
@@ -25,15 +29,11 @@ use xds_api::maille::v1::{Enrolment, NodeAssignment, NodePod, NodePodStatus, Nod
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The first interval between searches for a sandbox. A new pod's startup waits for it.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(40);
-/// How long a proxy outlives its pod's processes. Some runtimes have none between two containers.
-const ORPHAN_TIMEOUT: Duration = Duration::from_secs(60);
 /// A proxy that takes longer to start is reported.
 const SLOW_START: Duration = Duration::from_secs(10);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 /// A proxy that has run for this long is restarted at once.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
-/// How long a loss of the rules is reported, so that a periodic `maille check` sees it.
-const LOSS_REPORT_SECONDS: i64 = 600;
 /// How long verified rules are trusted. Their version misses a deleted route, and an edit of the
 /// same size with iptables-legacy.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(300);
@@ -54,6 +54,24 @@ impl NodeContext {
     /// Returns whether this daemon takes the pods whose proxy is not its own.
     pub(super) fn is_newest(&self) -> bool {
         layout::newest_daemon().is_none_or(|newest| newest == self.id)
+    }
+}
+
+/// The proxy that a pod needs, and where it runs.
+struct ProxyTarget<'a> {
+    sandbox: &'a Sandbox,
+    settings: &'a NodeProxySettings,
+    configuration: String,
+}
+
+impl ProxyTarget<'_> {
+    fn network(&self) -> std::io::Result<PodNetwork<'_>> {
+        Ok(PodNetwork::Configured {
+            netns: self.sandbox.inode,
+            uid: self.sandbox.node_uid(self.settings.uid)?,
+            redirection: &self.settings.redirection,
+            configuration: &self.configuration,
+        })
     }
 }
 
@@ -208,18 +226,9 @@ impl PodTask {
     }
 
     async fn reconcile(&mut self, pod: &NodePod, roots: &str) -> anyhow::Result<()> {
-        let step = pod.step();
-        let Some(sandbox) = self.find_sandbox() else {
-            if step == Enrolment::Leaving {
-                self.set_reached(step);
-            } else if self.seen_at.elapsed() > ORPHAN_TIMEOUT {
-                self.stop_proxies();
-                self.set_error("the pod has no process with a network on this node".to_owned());
-            }
-            return Ok(());
-        };
-        let result = self.reconcile_in(&sandbox, pod, roots).await;
-        self.sandbox = Some(sandbox);
+        let sandbox = self.find_sandbox();
+        let result = self.reconcile_in(sandbox.as_ref(), pod, roots).await;
+        self.sandbox = sandbox;
         result
     }
 
@@ -242,62 +251,101 @@ impl PodTask {
 
     async fn reconcile_in(
         &mut self,
-        sandbox: &Sandbox,
+        sandbox: Option<&Sandbox>,
         pod: &NodePod,
         roots: &str,
     ) -> anyhow::Result<()> {
-        let (step, mut state) = (pod.step(), self.directory.load());
-        let Some(settings) = &pod.settings else {
-            if step == Enrolment::Leaving && state.rules.is_none() {
-                self.set_reached(step);
+        let target = sandbox
+            .zip(pod.settings.as_ref())
+            .map(|(sandbox, settings)| {
+                let drain = self.context.drain_timeout;
+                ProxyTarget {
+                    configuration: launch::configuration(
+                        &settings.configuration,
+                        &pod.name,
+                        sandbox,
+                        drain,
+                    ),
+                    sandbox,
+                    settings,
+                }
+            });
+        let network = match &target {
+            Some(target) => target.network()?,
+            None if sandbox.is_some() => PodNetwork::Unconfigured,
+            None => PodNetwork::Missing(self.seen_at.elapsed()),
+        };
+        loop {
+            let state = self.directory.load();
+            let action = decision::decide(Observation {
+                daemon: self.context.id,
+                step: pod.step(),
+                network,
+                state: &state,
+                is_proxy_running: state
+                    .proxy
+                    .as_ref()
+                    .is_some_and(|it| it.process.is_running()),
+                starting: self.starting.as_ref().map(|it| &*it.configuration),
+            });
+            match (action, &target) {
+                (Action::Reset(fresh), _) => {
+                    self.reset(&state, fresh).await?;
+                    continue;
+                }
+                (Action::Converge(plan), Some(target)) => {
+                    self.converge(plan, target, state, (pod, roots)).await?;
+                }
+                (Action::ReportLeft, _) => self.set_reached(Enrolment::Leaving),
+                (Action::Abandon, _) => {
+                    self.stop_proxies();
+                    self.set_error("the pod has no process with a network on this node".to_owned());
+                }
+                (Action::Wait | Action::Converge(_), _) => {}
             }
             return Ok(());
-        };
-        let (netns, uid) = (sandbox.inode, sandbox.node_uid(settings.uid)?);
-        if (state.netns, state.uid) != (netns, uid) {
-            // A successor must not take over the sockets of another namespace.
-            let previous = state.proxy.as_ref().map(|it| it.process.exited());
-            self.stop_proxies();
-            timeout(POLL_INTERVAL, OptionFuture::from(previous))
-                .await
-                .ok();
-            self.status.reached = None;
-            let kept = Some(state).filter(|it| it.netns == netns);
-            let fresh = PodState {
-                netns,
-                uid,
-                proxy: None,
-                ..kept.unwrap_or_default()
-            };
-            state = self.directory.update(|state| *state = fresh)?;
         }
-        // The rules come first: the gate takes a ready proxy as proof of them.
-        let wanted = rules::arguments(&settings.redirection, step, state.rules.is_some());
-        let is_settled = wanted == state.rules && state.proxy.is_some();
-        // A failed repair must not keep a crashed proxy from restarting.
-        let repaired = match self.set_rules(sandbox, state.clone(), wanted).await {
-            Err(error) if !is_settled => return Err(error),
+    }
+
+    async fn reset(&mut self, state: &PodState, fresh: PodState) -> std::io::Result<PodState> {
+        let exit = state.proxy.as_ref().map(|it| it.process.exited());
+        self.stop_proxies();
+        timeout(POLL_INTERVAL, OptionFuture::from(exit)).await.ok();
+        self.status.reached = None;
+        self.directory.update(|state| *state = fresh)
+    }
+
+    async fn converge(
+        &mut self,
+        plan: Convergence,
+        target: &ProxyTarget<'_>,
+        mut state: PodState,
+        (pod, roots): (&NodePod, &str),
+    ) -> anyhow::Result<()> {
+        let sandbox = target.sandbox;
+        let repaired = match self.set_rules(sandbox, state.clone(), plan.rules).await {
+            Err(error) if plan.needs_rules => return Err(error),
             result => result.map(|updated| state = updated),
         };
-        let is_recent =
-            |time: &i64| jiff::Timestamp::now().as_second() - time < LOSS_REPORT_SECONDS;
-        self.status.rules_lost_at = state.rules_lost_at.filter(is_recent);
+        self.status.rules_lost_at = decision::reported_loss(&state, now());
         // A failure must not leave the pod with rules and without a proxy.
         let followed = self.follow_plaintext(sandbox, &state, pod.close_plaintext);
-        let prepared = self.directory.prepare_root(uid, &pod.grant, roots);
+        let prepared = self.directory.prepare_root(state.uid, &pod.grant, roots);
         prepared.context("cannot write the proxy's files")?;
-        if step == Enrolment::Leaving {
-            return self.leave(sandbox, state).await;
-        }
-        let drain = self.context.drain_timeout;
-        let configuration =
-            launch::configuration(&settings.configuration, &pod.name, sandbox, drain);
-        let is_ready = self
-            .ensure_proxy(sandbox, &state, settings, configuration)
-            .await?;
+        let is_ready = match plan.proxy {
+            ProxyAction::Leave => return self.leave(sandbox, state).await,
+            ProxyAction::Keep(process) => {
+                self.set_limits(target)?;
+                self.running.take_if(|(known, _)| *known != process);
+                self.running.get_or_insert((process, Instant::now()));
+                true
+            }
+            ProxyAction::AwaitStart => self.set_limits(target).map(|_| false)?,
+            ProxyAction::Start => self.start_proxy(target, state.uid).await?,
+        };
         repaired.and(followed)?;
         if is_ready {
-            self.set_reached(step);
+            self.set_reached(pod.step());
         }
         Ok(())
     }
@@ -316,26 +364,22 @@ impl PodTask {
         let _permit = context.starts.acquire().await?;
         let applied = rules::apply(sandbox, wanted.as_deref()).await;
         applied.context("cannot redirect the pod's traffic")?;
-        let [was_complete, is_complete] =
-            [&state.rules, &wanted].map(|it| it.as_deref().is_some_and(rules::is_complete));
-        // A running pod joins through steps that have rules. One without any has been restarted.
-        let was_exposed = state.rules.is_none() || was_complete && has_drifted;
-        let mut state = PodState {
-            rules: wanted,
-            ..state
-        };
-        if is_complete {
-            let found = bypassing(sandbox, &state)?;
-            state.plaintext.add(&found, was_exposed);
-        } else {
-            state.plaintext = Default::default();
-        }
-        // The rules of another release, or of an earlier sandbox, differ without any loss.
+        let complete = wanted.as_deref().filter(|it| rules::is_complete(it));
+        let found = complete
+            .map(|rules| bypassing(sandbox, state.uid, rules))
+            .transpose()?;
         let is_own = |it: &ProxyRecord| it.daemon == context.id && it.process.is_running();
-        if has_drifted && state.proxy.as_ref().is_some_and(is_own) {
+        let change = RulesChange {
+            rules: wanted,
+            had_drifted: has_drifted,
+            has_own_proxy: state.proxy.as_ref().is_some_and(is_own),
+            bypassing: found.as_deref().unwrap_or_default(),
+            now: now(),
+        };
+        if change.repairs_loss() {
             warn!("the pod's redirection rules were changed or removed; restored them");
-            state.rules_lost_at = Some(jiff::Timestamp::now().as_second());
         }
+        let state = change.apply(state);
         Ok(self.directory.update(|stored| {
             *stored = PodState {
                 proxy: stored.proxy.take(),
@@ -382,7 +426,11 @@ impl PodTask {
             self.status.plaintext_connections = 0;
             return Ok(());
         }
-        let sockets = bypassing(sandbox, state)?;
+        let sockets = bypassing(
+            sandbox,
+            state.uid,
+            state.rules.as_deref().unwrap_or_default(),
+        )?;
         let open = state.plaintext.still_open(&sockets);
         self.status.plaintext_connections = open.count().try_into().unwrap_or(u32::MAX);
         let inodes = open.to_close(&sockets, close_all);
@@ -395,53 +443,34 @@ impl PodTask {
         Ok(())
     }
 
-    /// Starts a proxy, unless this daemon runs one with this configuration. Returns whether it does.
-    async fn ensure_proxy(
-        &mut self,
-        sandbox: &Sandbox,
-        state: &PodState,
-        settings: &NodeProxySettings,
-        configuration: String,
-    ) -> anyhow::Result<bool> {
-        let context = Arc::clone(&self.context);
-        let cgroups = context.cgroups.configure(&self.uid, settings);
-        let cgroups = cgroups.context(
+    /// Returns the directories of the proxy's cgroups.
+    fn set_limits(&self, target: &ProxyTarget<'_>) -> anyhow::Result<Vec<PathBuf>> {
+        self.context.cgroups.configure(&self.uid, target.settings).context(
             "cannot set the proxy's resource limits; check that the memory limit is above its use",
-        )?;
-        let is_current = |it: &&ProxyRecord| {
-            it.daemon == context.id && it.configuration == configuration && it.process.is_running()
-        };
-        if let Some(current) = state.proxy.as_ref().filter(is_current) {
-            self.running
-                .take_if(|(process, _)| *process != current.process);
-            self.running
-                .get_or_insert((current.process, Instant::now()));
-            return Ok(true);
-        }
-        if let Some(outdated) = self
-            .starting
-            .take_if(|it| it.configuration != configuration)
-        {
+        )
+    }
+
+    /// Starts a proxy, and returns whether it is ready already.
+    async fn start_proxy(&mut self, target: &ProxyTarget<'_>, uid: u32) -> anyhow::Result<bool> {
+        let (context, cgroups) = (Arc::clone(&self.context), self.set_limits(target)?);
+        if let Some(outdated) = self.starting.take() {
             outdated.process.signal(Signal::KILL);
         }
-        if self.starting.is_none() {
-            let _permit = context.starts.acquire().await?;
-            let root = (&*self.directory.root(), state.uid);
-            let starting = StartingProxy::start(configuration, sandbox, root, &cgroups)?;
-            // The first report comes within a second, and mostly says that the proxy is ready.
-            let line = timeout(POLL_INTERVAL, self.starting.insert(starting).report()).await;
-            if let Ok(line) = line {
-                self.on_report(line)?;
-                let proxy = self
-                    .directory
-                    .load()
-                    .proxy
-                    .filter(|_| self.starting.is_none());
-                self.running = proxy.map(|it| (it.process, Instant::now()));
-                return Ok(self.running.is_some());
-            }
-        }
-        Ok(false)
+        let _permit = context.starts.acquire().await?;
+        let (configuration, root) = (target.configuration.clone(), self.directory.root());
+        let starting = StartingProxy::start(configuration, target.sandbox, (&root, uid), &cgroups)?;
+        // The first report comes within a second, and mostly says that the proxy is ready.
+        let Ok(line) = timeout(POLL_INTERVAL, self.starting.insert(starting).report()).await else {
+            return Ok(false);
+        };
+        self.on_report(line)?;
+        let proxy = self
+            .directory
+            .load()
+            .proxy
+            .filter(|_| self.starting.is_none());
+        self.running = proxy.map(|it| (it.process, Instant::now()));
+        Ok(self.running.is_some())
     }
 
     /// Removes the rules once the pod's proxies, of any daemon, have closed their last connection.
@@ -475,8 +504,11 @@ impl PodTask {
     }
 }
 
-fn bypassing(sandbox: &Sandbox, state: &PodState) -> std::io::Result<Vec<TcpSocket>> {
+fn bypassing(sandbox: &Sandbox, uid: u32, rules: &[String]) -> std::io::Result<Vec<TcpSocket>> {
     let (sockets, own) = (sandbox.sockets()?, &sandbox.addresses);
-    let rules = state.rules.as_deref().unwrap_or_default();
-    Ok(plaintext::bypassing(&sockets, own, state.uid, rules))
+    Ok(plaintext::bypassing(&sockets, own, uid, rules))
+}
+
+fn now() -> i64 {
+    jiff::Timestamp::now().as_second()
 }
