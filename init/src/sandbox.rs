@@ -4,6 +4,8 @@
 //! its cgroups, changes its root to a directory with only the proxy's own files, gives up all
 //! privileges, and becomes the proxy. A process with a changed root cannot create user namespaces.
 
+mod seccomp;
+
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -16,31 +18,8 @@ use std::process::Command;
 use rustix::mount::{self, MountFlags, MountPropagationFlags};
 use rustix::process::{Gid, Uid};
 use rustix::thread::{self, LinkNameSpaceType, UnshareFlags};
-use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 
 use crate::error::InitError;
-
-/// System calls that need no privilege, that container runtimes deny, and that the proxy never makes.
-const DENIED_CALLS: [libc::c_long; 18] = [
-    libc::SYS_add_key,
-    libc::SYS_bpf,
-    libc::SYS_io_uring_enter,
-    libc::SYS_io_uring_register,
-    libc::SYS_io_uring_setup,
-    libc::SYS_kcmp,
-    libc::SYS_keyctl,
-    libc::SYS_perf_event_open,
-    libc::SYS_personality,
-    libc::SYS_pidfd_getfd,
-    libc::SYS_process_vm_readv,
-    libc::SYS_process_vm_writev,
-    libc::SYS_ptrace,
-    libc::SYS_request_key,
-    libc::SYS_setns,
-    libc::SYS_syslog,
-    libc::SYS_unshare,
-    libc::SYS_userfaultfd,
-];
 
 const DEVICES: [&str; 3] = ["dev/null", "dev/random", "dev/urandom"];
 
@@ -83,7 +62,7 @@ fn confine_and_execute(args: &SandboxArgs) -> Result<Infallible, InitError> {
     enter_network(&args.netns).map_err(failed("enter the pod's network namespace"))?;
     change_root(&args.root, &args.bin).map_err(failed("change the root directory"))?;
     drop_privileges(args.uid).map_err(failed("change the user"))?;
-    let filtered = filter_system_calls().map_err(io::Error::other);
+    let filtered = seccomp::install().map_err(io::Error::other);
     filtered.map_err(failed("install the seccomp filter"))?;
     let error = Command::new(&args.program).args(&args.arguments).exec();
     Err(failed("execute the program")(error))
@@ -133,12 +112,4 @@ fn drop_privileges(id: u32) -> io::Result<()> {
     thread::set_thread_res_gid(gid, gid, gid)?;
     thread::set_thread_res_uid(uid, uid, uid)?;
     Ok(thread::set_no_new_privs(true)?)
-}
-
-fn filter_system_calls() -> Result<(), seccompiler::Error> {
-    let rules = DENIED_CALLS.map(|call| (call, Vec::new())).into();
-    let denial = SeccompAction::Errno(libc::EPERM.cast_unsigned());
-    let architecture = std::env::consts::ARCH.try_into()?;
-    let filter = SeccompFilter::new(rules, SeccompAction::Allow, denial, architecture)?;
-    seccompiler::apply_filter(&BpfProgram::try_from(filter)?)
 }
