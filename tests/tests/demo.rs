@@ -11,8 +11,6 @@ use maille_tests::binaries::Binaries;
 use maille_tests::tier;
 use serde_json::Value;
 
-/// Only printed here. `maille dev --check` and `make bench` assert it on an idle machine.
-const TIMING_CHECK: &str = "failover-time";
 /// Two client kinds by two server kinds by seven protocols, plus route weights for each pair with
 /// an Envoy. Then proxyless gRPC with each kind and with itself, plus its route weights.
 const MATRIX_CHECKS: usize = 2 * 2 * 7 + 3 + (2 * 2 + 1) + 1;
@@ -35,7 +33,7 @@ fn the_demo_passes_its_checks() {
     let checks = report["checks"].as_array().expect("a report lists checks");
     let failed: Vec<&Value> = checks
         .iter()
-        .filter(|check| check["passed"] != true && check["name"] != TIMING_CHECK)
+        .filter(|check| check["passed"] != true)
         .collect();
     assert!(failed.is_empty(), "{failed:#?}");
     let name = |check: &Value| check["name"].as_str().map(str::to_owned);

@@ -55,6 +55,9 @@ pub(super) struct DemoCheck {
     /// The measured values that exceed their limits, each with its limit.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) exceeded: Vec<String>,
+    /// The measured values that exceed the limits for an idle machine.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) warnings: Vec<String>,
 }
 
 impl DemoCheck {
@@ -68,6 +71,7 @@ impl DemoCheck {
             refused: 0,
             detail,
             exceeded: Vec::new(),
+            warnings: Vec::new(),
         }
     }
 
@@ -88,6 +92,17 @@ impl DemoCheck {
         self.at_most(subject, measured, limit, "ms")
     }
 
+    /// Warns if a measured time is above the one that an idle machine keeps.
+    fn usually_within(mut self, subject: &str, measured: Duration, limit: Duration) -> DemoCheck {
+        if measured > limit {
+            let [measured, limit] = [measured, limit].map(|time| time.as_millis());
+            self.warnings.push(format!(
+                "{subject} is {measured} ms, and an idle machine needs at most {limit} ms"
+            ));
+        }
+        self
+    }
+
     /// Formats the line that is printed when the check has run.
     fn line(&self) -> String {
         let Self {
@@ -99,7 +114,8 @@ impl DemoCheck {
         } = self;
         let counts = format!("{name}: {sent} sent, {failed} failed, {refused} refused");
         match (self.passed, self.exceeded.is_empty()) {
-            (true, _) => format!("  ok {counts}"),
+            (true, _) if self.warnings.is_empty() => format!("  ok {counts}"),
+            (true, _) => format!("  ok {counts}; warning: {}", self.warnings.join("; ")),
             (false, true) => format!("  FAILED {counts}; {}", self.detail),
             (false, false) => format!("  FAILED {counts}; {}", self.exceeded.join("; ")),
         }
@@ -272,6 +288,16 @@ async fn poll_until<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_slow_machine_gets_a_warning_and_passes() {
+        let [measured, limit] = [950, 800].map(Duration::from_millis);
+        let check = DemoCheck::new("time", true, json!({})).usually_within("it", measured, limit);
+        assert_eq!(
+            check.line(),
+            "  ok time: 0 sent, 0 failed, 0 refused; warning: it is 950 ms, and an idle machine needs at most 800 ms"
+        );
+    }
 
     #[test]
     fn a_failed_line_has_the_measured_value_and_the_limit() {

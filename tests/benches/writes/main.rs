@@ -23,6 +23,8 @@ const ROUNDS: usize = 3;
 const LOAD_DURATION: Duration = Duration::from_secs(6);
 /// Number of times that the leader is killed.
 const KILLS: usize = 10;
+/// The limit on the median failover. `maille dev --check` only warns above it.
+const MAX_FAILOVER_MILLIS: f64 = 800.0;
 /// The same size as in etcd's own benchmark.
 const VALUE_BYTES: usize = 256;
 /// Number of distinct keys per client.
@@ -55,6 +57,10 @@ async fn main() -> anyhow::Result<()> {
             "{:<10} {:>6.0} (from {first:.0} to {last:.0})",
             subject.name(),
             times[KILLS / 2]
+        );
+        anyhow::ensure!(
+            !matches!(subject, Subject::Maille(_)) || times[KILLS / 2] <= MAX_FAILOVER_MILLIS,
+            "the median failover is above {MAX_FAILOVER_MILLIS} ms"
         );
     }
     Ok(())

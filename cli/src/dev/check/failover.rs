@@ -297,7 +297,7 @@ fn failover_time(mut times: Vec<Duration>, load: &Tally, by_kind: &Value) -> Dem
         "millis": in_order,
         "steadyLoad": by_kind,
     });
-    DemoCheck::from_tally("failover-time", load, true, detail).within(
+    DemoCheck::from_tally("failover-time", load, true, detail).usually_within(
         "the median time to the next write",
         median,
         MAX_MEDIAN,
