@@ -1,5 +1,5 @@
 //! Fixtures for tests: a state to which commands are applied, and the objects to write to it.
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::new_without_default, clippy::unwrap_used)]
 
 pub mod acme;
 pub mod observe;

@@ -8,6 +8,7 @@ use futures_util::StreamExt;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tracing::{debug, info, warn};
+use xds_api::backoff::Backoff;
 use xds_api::maille::v1::WatchExportsRequest;
 
 use super::importer::Importer;
@@ -21,7 +22,8 @@ use controller_model::{Command, Proposal, State};
 
 /// A stream is dead after three missed heartbeats.
 const IDLE_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The limit is low, because revocations wait for the link.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 /// A link counts as down after this long without a stream. An election on either side is shorter.
 const DOWN_AFTER: Duration = Duration::from_secs(5);
 /// The shortest time between two reports of a link that stays down.
@@ -58,8 +60,13 @@ impl Link {
 
     async fn follow(&self) {
         let (mut last_current, mut reported) = (Instant::now(), None::<Instant>);
+        let mut backoff = RETRY_BACKOFF;
         loop {
+            let started = Instant::now();
             let Err(problem) = self.import(&mut last_current).await;
+            if last_current > started {
+                backoff.reset();
+            }
             debug!(
                 peering = self.peering,
                 problem, "no stream from the peered mesh"
@@ -70,7 +77,7 @@ impl Link {
             {
                 reported = Some(Instant::now());
             }
-            sleep(RETRY_DELAY).await;
+            sleep(backoff.next_delay()).await;
         }
     }
 

@@ -1,5 +1,6 @@
 //! The connections to the controllers, and the workload's identity, health and registration.
 
+pub mod unverified;
 pub mod controllers;
 pub mod identity;
 pub mod health;

@@ -1,6 +1,10 @@
 //! Shared test fakes: a CA that issues immediately, and controllers that serve what a test
 //! supplies.
-#![allow(clippy::unwrap_used, missing_debug_implementations)]
+#![allow(
+    clippy::new_without_default,
+    clippy::unwrap_used,
+    missing_debug_implementations
+)]
 
 use crate::identity::Credentials;
 use bytes::Bytes;

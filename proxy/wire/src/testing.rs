@@ -1,5 +1,5 @@
 //! Test helpers for mTLS and HTTP/2.
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::new_without_default, clippy::unwrap_used)]
 
 pub mod frames;
 

@@ -6,7 +6,6 @@ mod client_keys;
 mod deny;
 mod external;
 mod socket;
-mod unverified;
 mod verify;
 
 pub use client_keys::{ClientKey, ClientKeys};

@@ -1,5 +1,7 @@
 //! The syntax of host names, URLs and regular expressions. A URL may contain nginx variables.
 
+use percent_encoding::{AsciiSet, utf8_percent_encode};
+
 /// Returns the name in `NAME` or `NAMESPACE/NAME`, if it is valid and in `namespace`.
 pub(super) fn local_name<'a>(text: &'a str, namespace: &str) -> Option<&'a str> {
     let (written, name) = text.split_once('/').unwrap_or((namespace, text));
@@ -8,11 +10,8 @@ pub(super) fn local_name<'a>(text: &'a str, namespace: &str) -> Option<&'a str> 
 
 /// Percent-encodes the characters that no request path has. nginx matches the decoded path.
 pub(super) fn encode_path(path: &str) -> String {
-    let encode = |byte: u8| match byte {
-        b' ' | 0x80.. => format!("%{byte:02X}"),
-        _ => char::from(byte).to_string(),
-    };
-    path.bytes().map(encode).collect()
+    const SPACE: &AsciiSet = &AsciiSet::EMPTY.add(b' ');
+    utf8_percent_encode(path, SPACE).to_string()
 }
 
 /// Returns whether `text` is a lower-case DNS name.

@@ -1,5 +1,14 @@
 //! The headers of external authorization, and the variables of a sign-in URL.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+/// All but the unreserved characters (RFC 3986 §2.3).
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
+
 /// In a list of header names, stands for all headers.
 pub const ALL_HEADERS: &str = "*";
 /// The request headers that every HTTP check has.
@@ -71,7 +80,7 @@ pub fn expand_sign_in_url(template: &str, url: OriginalUrl<'_>) -> Result<String
             "host" => expanded.push_str(without_port(url.authority)),
             "http_host" => expanded.push_str(url.authority),
             "request_uri" => expanded.push_str(url.target),
-            "escaped_request_uri" => expanded.extend(url.target.bytes().map(escape)),
+            "escaped_request_uri" => expanded.extend(utf8_percent_encode(url.target, RESERVED)),
             _ => return Err(UnknownVariable(name.to_owned())),
         }
         expanded.push_str(rest);
@@ -83,15 +92,6 @@ fn without_port(authority: &str) -> &str {
     match authority.rsplit_once(':') {
         Some((host, port)) if !port.contains(']') => host,
         _ => authority,
-    }
-}
-
-/// Percent-encodes a byte unless it is unreserved (RFC 3986 §2.3).
-fn escape(byte: u8) -> String {
-    if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-        char::from(byte).to_string()
-    } else {
-        format!("%{byte:02X}")
     }
 }
 

@@ -82,10 +82,6 @@ pub enum SessionAffinity {
 
 /// A locality preference. Other endpoints get the traffic that the preferred ones cannot take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[expect(
-    clippy::enum_variant_names,
-    reason = "these are the values of Kubernetes"
-)]
 pub enum TrafficDistribution {
     /// The older name of `PreferSameZone`.
     PreferClose,

@@ -1,8 +1,8 @@
 //! TLS origination to external services and to a gateway's backends. The server's certificate is
 //! verified unless the policy says otherwise. The workload's own is never presented.
 
-use super::unverified::AnyServer;
 use super::{AbortableSocket, ClientKeys, TLS_BUFFER, TlsError, with_timeout};
+use proxy_control::unverified::AnyServer;
 use proxy_rules::snapshot::{OriginationCertificate, Snapshot, TlsOrigination};
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;

@@ -111,7 +111,6 @@ pub struct PullSecret {
 
 /// The number of IP families of a Service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[expect(clippy::enum_variant_names, reason = "the values of Kubernetes")]
 pub enum IpFamilyPolicy {
     SingleStack,
     PreferDualStack,

@@ -2,11 +2,11 @@
 //!
 //! Nothing else may use it.
 
+use crate::unverified::AnyServer;
 use aws_lc_rs::agreement::{self, ECDH_P521, PrivateKey, PublicKey, UnparsedPublicKey};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{ActiveKeyExchange, SharedSecret, SupportedKxGroup};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, Error, NamedGroup};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, Error, NamedGroup};
 use rustls::{PeerMisbehaved, SignatureScheme};
 use std::io;
 use std::sync::{Arc, LazyLock};
@@ -17,6 +17,20 @@ use tokio_rustls::client::TlsStream;
 /// The ALPN name of HTTP/2, which the kubelet offers too.
 pub(super) const H2: &[u8] = b"h2";
 
+/// SHA-256 comes first, because an RSA-1024 key is too short for PSS with SHA-512.
+const SCHEMES: [SignatureScheme; 10] = [
+    SignatureScheme::RSA_PSS_SHA256,
+    SignatureScheme::ECDSA_NISTP256_SHA256,
+    SignatureScheme::ED25519,
+    SignatureScheme::RSA_PSS_SHA384,
+    SignatureScheme::RSA_PSS_SHA512,
+    SignatureScheme::RSA_PKCS1_SHA256,
+    SignatureScheme::RSA_PKCS1_SHA384,
+    SignatureScheme::RSA_PKCS1_SHA512,
+    SignatureScheme::ECDSA_NISTP384_SHA384,
+    SignatureScheme::ECDSA_NISTP521_SHA512,
+];
+
 static CONFIG: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
     let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     provider.kx_groups.push(&P521);
@@ -24,7 +38,7 @@ static CONFIG: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
         .with_safe_default_protocol_versions()
         .expect("the provider has suites for every version")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(NoVerification))
+        .with_custom_certificate_verifier(Arc::new(AnyServer(SCHEMES.to_vec())))
         .with_no_client_auth();
     config.resumption = rustls::client::Resumption::disabled();
     config.alpn_protocols = vec![H2.to_vec(), b"http/1.1".to_vec()];
@@ -36,61 +50,6 @@ pub(super) async fn connect(host: &str, stream: TcpStream) -> io::Result<TlsStre
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     let connector = TlsConnector::from(CONFIG.clone());
     connector.connect(name, stream).await
-}
-
-/// Accepts every certificate and every handshake signature.
-///
-/// A signature by the key of an unverified certificate proves nothing. Checking it would need
-/// webpki to parse the certificate, and webpki rejects some that the kubelet accepts: X.509 v1,
-/// unknown critical extensions, and RSA keys of less than 2048 bits.
-#[derive(Debug)]
-struct NoVerification;
-
-impl ServerCertVerifier for NoVerification {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    /// Lists SHA-256 first, because an RSA-1024 key is too short for PSS with SHA-512.
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        vec![
-            SignatureScheme::RSA_PSS_SHA256,
-            SignatureScheme::ECDSA_NISTP256_SHA256,
-            SignatureScheme::ED25519,
-            SignatureScheme::RSA_PSS_SHA384,
-            SignatureScheme::RSA_PSS_SHA512,
-            SignatureScheme::RSA_PKCS1_SHA256,
-            SignatureScheme::RSA_PKCS1_SHA384,
-            SignatureScheme::RSA_PKCS1_SHA512,
-            SignatureScheme::ECDSA_NISTP384_SHA384,
-            SignatureScheme::ECDSA_NISTP521_SHA512,
-        ]
-    }
 }
 
 /// ECDHE on P-521, which rustls lacks. A TLS 1.2 server with a P-521 certificate rejects a client

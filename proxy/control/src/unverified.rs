@@ -1,13 +1,14 @@
-//! The verifier for a backend whose policy turns verification off.
+//! The verifier for HTTPS probes, and for a backend whose policy turns verification off.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
 /// Accepts any server, and offers these schemes. A signature by an unknown key proves nothing, and
-/// checking it would reject the X.509 v1 certificates that such backends often have.
+/// checking it would reject certificates that such servers often have: X.509 v1, unknown critical
+/// extensions, and RSA keys of less than 2048 bits.
 #[derive(Debug)]
-pub(super) struct AnyServer(pub(super) Vec<SignatureScheme>);
+pub struct AnyServer(pub Vec<SignatureScheme>);
 
 impl ServerCertVerifier for AnyServer {
     fn verify_server_cert(
