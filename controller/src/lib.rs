@@ -10,3 +10,6 @@ mod node;
 mod peering;
 mod admin;
 pub mod app;
+
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;

@@ -22,6 +22,8 @@ mod manager;
 use std::time::Duration;
 
 pub(crate) use guard::ForeignGuard;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) use importer::check_import;
 pub(crate) use inquiry::TrustInquiry;
 pub(crate) use invitation::{Acceptance, Invitation, own_manifest};
 pub(crate) use manager::LinkManager;

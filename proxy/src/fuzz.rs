@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use http::{HeaderMap, Method, Version};
 use proxy_core::config::HttpLimits;
+use proxy_rules::password::Users;
 use proxy_wire::detect;
 use proxy_wire::h1_syntax::{
     BodyDecoder, BodyEncoder, Decoded, Framing, SectionReader, SyntaxError, encode_request,
@@ -11,18 +12,21 @@ use proxy_wire::h1_syntax::{
 use proxy_wire::tcp::FirstLine;
 use proxy_wire::transport::PingScanner;
 use std::collections::VecDeque;
+use xds_api::htpasswd::PasswordHash;
 
 /// A function that accepts any input.
 pub type Target = fn(&[u8]);
 
 /// The targets, by the names of their directories in `fuzz/seeds`.
-pub const TARGETS: [(&str, Target); 6] = [
+pub const TARGETS: [(&str, Target); 8] = [
     ("http1_request", http1_request),
     ("http1_response", http1_response),
     ("detection", detection),
     ("dns", dns),
     ("envoy_stats", envoy_stats),
     ("trace_context", trace_context),
+    ("htpasswd", htpasswd),
+    ("hpack_repair", proxy_wire::transport::check_repair),
 ];
 
 /// Small, so that the fuzzer reaches them.
@@ -161,6 +165,24 @@ fn trace_context(input: &[u8]) {
     };
     if let Ok(head) = parse_request(&section, &LIMITS) {
         proxy_core::telemetry::trace::check_round_trip(head.parts.headers);
+    }
+}
+
+/// Checks that each user of an accepted file has a line, and that a cheap hash can be verified.
+fn htpasswd(input: &[u8]) {
+    let Ok(hashes) = xds_api::htpasswd::parse(input) else {
+        return;
+    };
+    assert!(
+        hashes
+            .keys()
+            .all(|it| !it.is_empty() && !it.contains(&b':'))
+    );
+    let users = Users::parse(input).expect("a proxy accepts each file that a controller accepts");
+    for (name, hash) in &hashes {
+        if matches!(hash, PasswordHash::Md5 { .. } | PasswordHash::Sha1 { .. }) {
+            assert!(!users.verify(name, b"a password of no seed"));
+        }
     }
 }
 

@@ -271,3 +271,43 @@ fn is_port(number: u32) -> bool {
 fn is_text(text: &str) -> bool {
     text.len() <= MAX_TEXT_BYTES && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
+
+/// Panics unless an encoded update yields only imports of the other trust domain, in a state that
+/// survives a snapshot.
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) fn check_import(input: &[u8]) {
+    use controller_model::State;
+    use controller_model::testing::peering::{peered_log, update_link};
+
+    let Ok(update) = <ExportUpdate as prost::Message>::decode(input) else {
+        return;
+    };
+    let mut log = peered_log();
+    log.set_level(PROTECTION_LEVEL);
+    let mesh = log.state.mesh();
+    let mut importer = Importer::new(
+        mesh,
+        mesh.peered_mesh("east")
+            .expect("the fixture has this Peering"),
+    );
+    if importer.receive(update).is_err() {
+        return;
+    }
+    assert!(!importer.problem().contains('\n'));
+    for command in importer.take_changes() {
+        update_link(&mut log, command);
+    }
+    let ports = log
+        .state
+        .mesh()
+        .imports_of("east")
+        .flat_map(|(_, it)| &it.ports);
+    for endpoint in ports.flat_map(|it| &it.endpoints) {
+        assert!(
+            endpoint.identity.starts_with("spiffe://east/"),
+            "{endpoint:?}"
+        );
+    }
+    let bytes: Vec<u8> = log.state.encode().flatten().collect();
+    assert_eq!(State::decode(&bytes[..]).ok(), Some(log.state));
+}

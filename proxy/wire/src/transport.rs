@@ -37,6 +37,8 @@ pub use connector::MtlsConnector;
 pub use external::{ExternalConnector, ExternalStream};
 pub(crate) use keepalive::ClientPings;
 pub use keepalive::PingScanner;
+#[cfg(any(test, feature = "testing"))]
+pub use path_repair::check_repair;
 pub use pool::{Dial, DialError, Http2Pool};
 pub use receive::RecvBody;
 pub(crate) use send::{SendBody, SendBodyError};

@@ -47,7 +47,8 @@ pub(super) fn inspect(bytes: &[u8]) -> Inspection {
     }
 }
 
-fn repair(frame: &[u8], flags: u8) -> Option<Vec<u8>> {
+/// Returns the path of a HEADERS frame that can be replaced, and its position.
+fn find_path(frame: &[u8], flags: u8) -> Option<(Range<usize>, Cow<'_, [u8]>)> {
     let (mut at, mut padding) = (FRAME_HEADER, 0);
     if flags & PADDED != 0 {
         padding = usize::from(*frame.get(at)?);
@@ -57,7 +58,11 @@ fn repair(frame: &[u8], flags: u8) -> Option<Vec<u8>> {
         at += 5;
     }
     let bytes = &frame[..frame.len().checked_sub(padding)?];
-    let (span, path) = BlockReader { bytes, at }.unindexed_path()?;
+    BlockReader { bytes, at }.unindexed_path()
+}
+
+fn repair(frame: &[u8], flags: u8) -> Option<Vec<u8>> {
+    let (span, path) = find_path(frame, flags)?;
     if !path.iter().copied().any(h1_syntax::needs_encoding) {
         return None;
     }
@@ -169,6 +174,23 @@ fn push_string(block: &mut Vec<u8>, text: &[u8]) {
     }
     block.push(rest.to_le_bytes()[0]);
     block.extend(text);
+}
+
+/// Panics unless a repair yields one valid frame that differs only in its path, and needs no other.
+#[cfg(any(test, feature = "testing"))]
+pub fn check_repair(input: &[u8]) {
+    let Inspection::Replace(length, repaired) = inspect(input) else {
+        return;
+    };
+    assert_eq!(inspect(&repaired), Inspection::Pass(repaired.len()));
+    let parts = |frame: &[u8]| {
+        let (span, path) = find_path(frame, frame[4]).expect("a repaired frame has a path");
+        let others = [frame[3..span.start].to_vec(), frame[span.end..].to_vec()];
+        (others, path.into_owned())
+    };
+    let ((sent, _), (forwarded, path)) = (parts(&input[..length]), parts(&repaired));
+    assert_eq!(sent, forwarded);
+    assert!(http::uri::PathAndQuery::try_from(path).is_ok());
 }
 
 #[cfg(test)]
