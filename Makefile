@@ -9,7 +9,7 @@ BINARIES := maille maille-controller maille-proxy maille-init
 # With the whole workspace and its examples selected, features unify as they do for the tests, and
 # nothing is compiled twice.
 BUILD := cargo build --workspace --bins --examples
-SCRIPTS := .ci/run tests/bench tests/fuzz tests/run tests/setup tests/skew-clock \
+SCRIPTS := .ci/run tests/bench tests/changed tests/fuzz tests/run tests/setup tests/skew-clock \
 	tests/peers/fetch tests/fixtures/record docs/site/build \
 	$(addprefix cli/packaging/,build common deb dist images index man oci pgo publish sbom sysroot)
 # tests/setup installs tools there.
@@ -19,7 +19,7 @@ DIST ?= target/dist
 # The flags are those of tests/peers/fetch, which then reuses the packages that vet has compiled.
 GO_VET := CGO_ENABLED=0 go vet -trimpath -gcflags=all=-dwarf=false .
 
-.PHONY: dev test test-system test-kubernetes test-all build-tests lint lint-release lint-scripts \
+.PHONY: dev test test-changed test-system test-kubernetes test-all build-tests lint lint-release lint-scripts \
 	conformance conformance-multicluster demo-kubernetes \
 	bench fuzz docs release install uninstall deb images dist publish \
 	version setup setup-system setup-bench
@@ -29,12 +29,16 @@ GO_VET := CGO_ENABLED=0 go vet -trimpath -gcflags=all=-dwarf=false .
 # Runs a demo mesh. ARGS: options of `maille dev`.
 dev: setup
 	@$(if $(findstring --envoy,$(ARGS)),tests/setup python && tests/peers/fetch envoy grpc,:)
-	@$(BUILD) --quiet
+	@cargo programs
 	@$(BIN)/maille dev $(ARGS)
 
 # Needs only cargo.
 test: build-tests
 	@tests/run core
+
+# The unit tests of the changed crates, and their mesh tests. BASE: the commit to compare with.
+test-changed: setup
+	@tests/changed $(BASE)
 
 # The Envoy, gRPC, partition and Kubernetes suites. Needs root and Go.
 test-system: setup-system build-tests
