@@ -186,7 +186,8 @@ fn disabling_the_injector_removes_its_permissions() {
         written.map(|resource| may_write(&overrides, resource))
     };
     assert_eq!(permissions(true), [true; 3]);
-    assert_eq!(permissions(false), [false; 3]);
+    // Events also report detached policies.
+    assert_eq!(permissions(false), [false, false, true]);
 }
 
 #[test]

@@ -352,7 +352,7 @@ fn settings_with_too_few_addresses_are_rejected_until_enough_are_free() {
 fn too_new_object_is_rejected_until_the_feature_level_rises() {
     let mut fixture = Fixture::new();
     let key = ObjectKey::new(Kind::Workload, Name::new("shop", "one"));
-    let json = r#"{"apiVersion":"maille.dev/v1alpha1","kind":"Workload","metadata":{"name":"one","namespace":"shop","labels":{"next-level":"yes"}},"spec":{}}"#;
+    let json = r#"{"apiVersion":"maille.dev/v1alpha1","kind":"Workload","metadata":{"name":"one","namespace":"shop","labels":{"maille-test-next-level":"yes"}},"spec":{}}"#;
     let DynamicObject {
         types,
         metadata,

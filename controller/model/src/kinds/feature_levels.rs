@@ -308,8 +308,13 @@ fn fields_after(kind: Kind, level: u32) -> impl Iterator<Item = GatedField> {
         .into_iter()
         .filter(|it| it.level > 1)
         .chain(FIELDS.iter().copied());
-    #[cfg(test)]
-    let fields = fields.chain(tests::FIELDS.iter().copied());
+    #[cfg(any(test, feature = "testing"))]
+    let fields = fields.chain([Kind::Service, Kind::Workload].map(|kind| GatedField {
+        kind,
+        // Unit tests treat this label as a field that the next release adds.
+        path: "metadata.labels.maille-test-next-level",
+        level: xds_api::node::LEVEL + 1,
+    }));
     fields.filter(move |field| field.kind == kind && field.level > level)
 }
 
@@ -371,18 +376,6 @@ mod tests {
     use xds_api::node::LEVEL;
 
     use super::*;
-
-    /// Unit tests treat the label `next-level` as a field that the next release adds.
-    pub(super) const FIELDS: &[GatedField] =
-        &[next_level(Kind::Service), next_level(Kind::Workload)];
-
-    const fn next_level(kind: Kind) -> GatedField {
-        GatedField {
-            kind,
-            path: "metadata.labels.next-level",
-            level: LEVEL + 1,
-        }
-    }
 
     #[test]
     fn a_new_value_of_an_older_field_needs_its_level() {

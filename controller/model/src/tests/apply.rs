@@ -79,7 +79,7 @@ fn newer_field_is_rejected_until_every_controller_supports_it() {
         ..Member::default()
     };
     log.run(Command::PutMember(older)).into_result().unwrap();
-    let yaml = "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: web, labels: {next-level: a}}\nspec: {locality: eu}\n";
+    let yaml = "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: web, labels: {maille-test-next-level: a}}\nspec: {locality: eu}\n";
     let Command::WriteObjects(write) = puts(yaml) else {
         unreachable!()
     };
@@ -92,7 +92,7 @@ fn newer_field_is_rejected_until_every_controller_supports_it() {
         let (code, text) = rejected(log.run(command));
         assert_eq!(code, RejectionCode::BrokenReferences);
         let expected_text = format!(
-            "metadata.labels.next-level: this field needs feature level {}: not all controllers support feature level {LEVEL}; upgrade c2 first",
+            "metadata.labels.maille-test-next-level: this field needs feature level {}: not all controllers support feature level {LEVEL}; upgrade c2 first",
             LEVEL + 1
         );
         assert!(text.ends_with(&expected_text), "{text}");

@@ -62,7 +62,7 @@ fn object_above_the_feature_level_is_skipped() {
     let json = &mut batch.objects[0].json;
     *json = json.replace(
         r#""namespace":"shop""#,
-        r#""namespace":"shop","labels":{"next-level":"yes"}"#,
+        r#""namespace":"shop","labels":{"maille-test-next-level":"yes"}"#,
     );
     assert_eq!(observe(&mut log, batch.clone()).skipped, 1);
     log.raise_level();

@@ -17,7 +17,7 @@ async fn command_above_the_feature_level_never_enters_the_log() {
     let json = &mut objects.puts[0].json;
     *json = json.replace(
         r#""metadata":{"#,
-        r#""metadata":{"labels":{"next-level":"yes"},"#,
+        r#""metadata":{"labels":{"maille-test-next-level":"yes"},"#,
     );
     let applied = raft.propose(newer.clone()).await.unwrap();
     assert!(applied.rejection.is_some());

@@ -385,12 +385,13 @@ fn a_lost_grant_and_a_renamed_tls_port_are_reported() {
 fn a_slice_that_leads_a_gateway_to_the_pods_of_another_namespace_is_reported() {
     use controller_model::K8sSource;
     use controller_model::services::slices::SERVICE_NAME_LABEL;
-    use controller_model::{MeshMode, Observe};
+    use controller_model::{Health, MeshMode, Observe};
 
     let endpoint = |name: Name, (key, value): (&str, &str), mode: MeshMode| Instance {
         name,
         labels: [(key.to_owned(), value.to_owned())].into(),
         mesh: mode as i32,
+        other_ports: (mode == MeshMode::Native).then_some(Health::Healthy as i32),
         source: Some(K8sSource {
             uid: value.to_owned(),
             version: 1,

@@ -402,7 +402,7 @@ fn service_is_downgraded_until_the_feature_level_rises() {
     let service = serde_json::json!({
         "metadata": {
             "name": "web", "namespace": "shop", "uid": "s1", "resourceVersion": "1",
-            "labels": {"next-level": "yes"},
+            "labels": {"maille-test-next-level": "yes"},
         },
         "spec": {"ports": [{"port": 80}]},
     });
@@ -411,7 +411,10 @@ fn service_is_downgraded_until_the_feature_level_rises() {
     pending.upsert(ObservedItem::Object(seen));
     let has_label = |log: &TestLog| {
         let web = &log.state.mesh().services()[&Name::new("shop", "web")];
-        web.object.metadata.labels.contains_key("next-level")
+        web.object
+            .metadata
+            .labels
+            .contains_key("maille-test-next-level")
     };
     assert_eq!(commit_all(&mut pending, &mut log), 1);
     assert!(!has_label(&log));
