@@ -18,7 +18,7 @@ type Column = (&'static str, &'static str, &'static str);
 /// A CEL validation rule and its error message.
 type CelRule = (String, String);
 
-const HEADER: &str = "# Generated from controller/model/src/kinds. Do not edit; run `UPDATE_DOCS=1 cargo test -p maille-controller-model definitions`.\n";
+const HEADER: &str = "# Generated from controller/model/src/kinds. Do not edit; run `UPDATE_DOCS=1 cargo unit -p maille-controller-model definitions`.\n";
 
 /// Generates `charts/maille-crds/templates/<plural>.yaml`.
 ///
