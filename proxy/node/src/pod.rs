@@ -334,14 +334,17 @@ impl PodTask {
         prepared.context("cannot write the proxy's files")?;
         let is_ready = match plan.proxy {
             ProxyAction::Leave => return self.leave(sandbox, state).await,
-            ProxyAction::Keep(process) => {
+            ProxyAction::Keep(process) if process.is_running() => {
                 self.set_limits(target)?;
                 self.running.take_if(|(known, _)| *known != process);
                 self.running.get_or_insert((process, Instant::now()));
                 true
             }
             ProxyAction::AwaitStart => self.set_limits(target).map(|_| false)?,
-            ProxyAction::Start => self.start_proxy(target, state.uid).await?,
+            // The proxy may have exited while the rules were set.
+            ProxyAction::Keep(_) | ProxyAction::Start => {
+                self.start_proxy(target, state.uid).await?
+            }
         };
         repaired.and(followed)?;
         if is_ready {

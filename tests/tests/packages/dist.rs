@@ -120,7 +120,13 @@ fn check_sbom(path: &Path, architecture: &str) {
         assert!(is_listed, "no {name} for {architecture} in {urls:?}");
     }
     // Tests and the packages' install scripts use these, but no release contains them.
-    for name in ["cargo/proptest", "cargo/maille-tests", "deb/debian/debconf"] {
+    for name in [
+        "cargo/proptest",
+        "cargo/maille-tests",
+        "cargo/maille-features",
+        "cargo/bare-relay",
+        "deb/debian/debconf",
+    ] {
         assert_eq!(find(name), None);
     }
 }

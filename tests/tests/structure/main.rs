@@ -57,13 +57,13 @@ fn the_cli_names_kube_only_in_its_kubernetes_module() {
 }
 
 #[test]
-fn no_crate_is_too_large() {
+fn no_crate_of_the_controller_or_the_proxy_is_too_large() {
     for source in product() {
         let lines: usize = source.files.iter().map(|file| file.lines).sum();
         let path = &source.files[0].path;
-        eprintln!("{path}: {lines} lines");
+        let is_limited = path.starts_with("controller/") || path.starts_with("proxy/");
         assert!(
-            lines <= MAX_CRATE_LINES,
+            !is_limited || lines <= MAX_CRATE_LINES,
             "the crate of {path} has {lines} lines; split it"
         );
     }

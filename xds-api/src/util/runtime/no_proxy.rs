@@ -1,6 +1,9 @@
 //! `NO_PROXY` matching. `maille` and the controllers must reach the API server as kubectl does.
 
+use std::net::IpAddr;
+
 use http::Uri;
+use http::uri::Authority;
 use hyper_util::client::proxy::matcher::Matcher;
 
 /// Returns whether a server bypasses the proxy: it is loopback or in a `NO_PROXY`-style list.
@@ -45,14 +48,13 @@ pub unsafe fn remove_invalid_entries() {
 }
 
 fn valid_entries(list: &str) -> String {
-    let is_valid = |entry: &&str| {
-        let address = entry
-            .split_once('/')
-            .filter(|(_, bits)| bits.parse::<u8>().is_ok());
-        let address = address.map_or(*entry, |(address, _)| address);
-        *entry == "*"
-            || address.parse::<std::net::IpAddr>().is_ok()
-            || entry.parse::<Uri>().is_ok_and(|it| it.host().is_some())
+    let is_valid = |entry: &&str| match entry.split_once('/') {
+        Some((address, bits)) => match (address.parse(), bits.parse::<u8>()) {
+            (Ok(IpAddr::V4(_)), Ok(bits)) => bits <= 32,
+            (Ok(IpAddr::V6(_)), Ok(bits)) => bits <= 128,
+            _ => false,
+        },
+        None => entry.parse::<IpAddr>().is_ok() || entry.parse::<Authority>().is_ok(),
     };
     let entries = Vec::from_iter(list.split(',').map(str::trim).filter(is_valid));
     if entries.contains(&"*") {
@@ -70,7 +72,10 @@ mod tests {
     #[test]
     fn entries_that_name_no_host_are_removed() {
         let valid = "localhost,.corp.example,*.a.example:443,10.0.0.0/8,::1,fd00::/8";
-        assert_eq!(valid_entries(&format!(",{valid}, ,<local>,a b,")), valid);
+        assert_eq!(
+            valid_entries(&format!(",{valid}, ,<local>,a b,10.0.0.0/33,http://a,")),
+            valid
+        );
         assert_eq!(valid_entries("a, *"), "*");
     }
 
