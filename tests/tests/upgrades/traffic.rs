@@ -167,8 +167,23 @@ impl RunningMesh {
         for index in 0..self.cluster.controllers.len() {
             replace(&mut self.cluster, index, to).await?;
             self.exercise().await?;
+            // Each version leads, both in the minority and in the majority.
+            for leader in [index, (index + 1) % self.cluster.controllers.len()] {
+                self.transfer_leadership(leader).await?;
+                self.exercise().await?;
+            }
         }
         Ok(())
+    }
+
+    async fn transfer_leadership(&mut self, index: usize) -> anyhow::Result<()> {
+        let name = self.cluster.controllers[index].name.clone();
+        wait::until_slow(&format!("{name} leads"), TIMEOUT, async || {
+            let output = self.cluster.cli(&["members", "transfer", &name]).await?;
+            ensure!(self.cluster.ready().await? == index, "{output:?}");
+            Ok(())
+        })
+        .await
     }
 
     /// Restarts the sidecars of `rolling` one by one. Their join tokens are used up, so each has
