@@ -373,7 +373,6 @@ fn remove_path(value: &mut Value, path: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use xds_api::node::LEVEL;
 
     use super::*;
 
