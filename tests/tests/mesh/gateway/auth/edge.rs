@@ -183,7 +183,9 @@ pub(super) async fn check_outages(
         let files = std::fs::read_dir(&data)?.flatten();
         let stored = Vec::from_iter(files.filter_map(|it| std::fs::read(it.path()).ok()));
         let stored = String::from_utf8_lossy(&stored.concat()).into_owned();
-        let missing = ["shop/late:80", "shop/staff", "$apr1$"].map(|it| !stored.contains(it));
+        // The policy also names its authorizer, and is stored before that one's endpoints.
+        let endpoints = "ClusterLoadAssignment\x12\x0cshop/late:80";
+        let missing = [endpoints, "shop/staff", "$apr1$"].map(|it| !stored.contains(it));
         ensure!(!missing.contains(&true), "missing: {missing:?}");
         Ok(())
     })
