@@ -182,7 +182,10 @@ pub fn check_repair(input: &[u8]) {
     let Inspection::Replace(length, repaired) = inspect(input) else {
         return;
     };
-    assert_eq!(inspect(&repaired), Inspection::Pass(repaired.len()));
+    // `Uri` accepts some of the characters in a path, which is then written again as it was.
+    let again = inspect(&repaired);
+    let unchanged = Inspection::Replace(repaired.len(), repaired.clone());
+    assert!(again == Inspection::Pass(repaired.len()) || again == unchanged);
     let parts = |frame: &[u8]| {
         let (span, path) = find_path(frame, frame[4]).expect("a repaired frame has a path");
         let others = [frame[3..span.start].to_vec(), frame[span.end..].to_vec()];
