@@ -1,5 +1,5 @@
-//! Ends [handovers](controller_model::policies::handover) on the leader, once no client can send by the
-//! configuration from before their change.
+//! Ends [handovers](controller_model::policies::handover) on the leader, once no client can send
+//! by the configuration from before their change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 //!
 //! No kind of edit is special here. Each submodule compares what the policies cover in the mesh
 //! before and after: their `targets`, the ports of `servers`, the requests at `gateways`, the
-//! connections of `backend_tls`, and the routes to `foreign_pods`. A comparison that cannot be exact
-//! reports a loss.
+//! connections of `backend_tls`, and the routes to `foreign_pods`. A comparison that cannot be
+//! exact reports a loss.
 //!
 //! A policy that displaces another is reported by `model::policies::displacement`.
 

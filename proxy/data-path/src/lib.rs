@@ -1,7 +1,7 @@
 //! The path of a request: from `inbound`, `outbound` or `gateway` through the `router`.
 //!
-//! The entry points return boxed futures. Otherwise the caller's crate would compile the whole path,
-//! and in a debug build without optimization.
+//! The entry points return boxed futures. Otherwise the caller's crate would compile the whole
+//! path, and in a debug build without optimization.
 
 pub mod rate_limit;
 pub(crate) mod balance;

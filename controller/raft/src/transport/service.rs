@@ -446,8 +446,8 @@ fn not_leader(core: &RaftNode) -> proto::NotLeader {
     }
 }
 
-/// Reports a replication stream as broken when it is dropped, unless it was closed. openraft cancels
-/// the reader when the responses are dropped, so the reader may never see the error.
+/// Reports a replication stream as broken when it is dropped, unless it was closed. openraft
+/// cancels the reader when the responses are dropped, so the reader may never see the error.
 struct StreamGuard {
     core: Arc<RaftNode>,
     from: NodeId,
