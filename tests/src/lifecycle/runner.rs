@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use rustix::process::test_kill_process;
 
-use super::edit::{Edit, Objects, Write};
+use super::edit::{Edit, Objects, Write, key};
 use super::load::{Destination, Load};
 use super::oracle::{Leak, Oracle, Scope};
 use super::platform::{Outcome, Platform};
@@ -142,7 +142,10 @@ impl<'a, P: Platform> Runner<'a, P> {
         while let Some(depth) = self.edits.len().checked_sub(1) {
             wait::until_slow("the edit is undone", TIMEOUT, async || {
                 self.perform(Step::Undo).await?;
-                ensure!(self.edits.len() == depth, "it was rejected");
+                if self.edits.len() > depth {
+                    self.postpone_undo();
+                    bail!("it was rejected");
+                }
                 Ok(())
             })
             .await?;
@@ -207,6 +210,18 @@ impl<'a, P: Platform> Runner<'a, P> {
             writes.pop();
         }
         Ok(())
+    }
+
+    /// Moves the latest undo behind the others, because the state that it restores may be invalid
+    /// until then. As the last one, it must restore the original objects.
+    fn postpone_undo(&mut self) {
+        self.edits.rotate_right(1);
+        for write in self.edits.iter_mut().take(1).flat_map(|(_, writes)| writes) {
+            *write = match self.scenario.objects.get(&key(write.object())) {
+                Some(original) => Write::Apply(original.clone()),
+                None => Write::Delete(write.object().clone()),
+            };
+        }
     }
 
     /// Returns the write that undoes this one, or `None` if it was rejected.
