@@ -10,6 +10,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{Notify, watch};
 
 use super::RaftError;
+use super::leadership::progress::FollowerProgress;
 use super::recovery::divergence::DivergenceCheck;
 use super::settings::RaftSettings;
 use super::storage::log_store::LogStore;
@@ -63,6 +64,7 @@ pub struct RaftNode {
     leader_contact: Mutex<Instant>,
     /// Notified when a replication stream from the leader closes abruptly.
     pub(super) leader_stream_broken: Notify,
+    pub(super) progress: Mutex<FollowerProgress>,
 }
 
 impl Stores {
@@ -163,6 +165,7 @@ impl RaftNode {
             divergence,
             leader_contact: Mutex::new(Instant::now()),
             leader_stream_broken: Notify::new(),
+            progress: Mutex::default(),
         })
     }
 

@@ -6,6 +6,7 @@ use openraft::Instant;
 
 use super::Raft;
 use super::core::{EngineMetrics, RaftNode};
+use super::leadership::progress::STALL_TIMEOUT;
 use super::transport::network::with_timeout;
 use super::types::{LogId, NodeId, Peer};
 use controller_core::consensus::ConsensusError;
@@ -45,7 +46,8 @@ pub struct MemberStatus {
     /// then losing another voter may cost the quorum.
     pub is_voter: bool,
     pub is_leader: bool,
-    /// Whether the member responded within the leader lease. Known only on the leader.
+    /// Whether the member responded within the leader lease, and stores new entries. Known only on
+    /// the leader.
     pub is_reachable: bool,
     /// Replication lag in entries. Known only on the leader.
     pub lag: u64,
@@ -91,6 +93,7 @@ impl Raft {
         let membership = metrics.membership_config.membership();
         let voters = core.voters.borrow().clone();
         let last = metrics.last_log_index.unwrap_or_default();
+        let lease = self.0.settings.timing.election_max;
         let describe = |(id, peer): (&NodeId, &Peer)| {
             let member = state.members().get(id).map(|member| Member::clone(member));
             let member = member.unwrap_or_else(|| Member {
@@ -112,7 +115,7 @@ impl Raft {
                 member,
                 is_voter: voters.contains(id),
                 is_leader: metrics.current_leader == Some(*id),
-                is_reachable: is_self || self.is_reachable(&metrics, *id),
+                is_reachable: is_self || is_responsive(&core, &metrics, *id, lease),
                 lag: if is_self {
                     0
                 } else {
@@ -121,10 +124,6 @@ impl Raft {
             }
         };
         membership.nodes().map(describe).collect()
-    }
-
-    fn is_reachable(&self, metrics: &EngineMetrics, node: NodeId) -> bool {
-        acked_within(metrics, node, self.0.settings.timing.election_max)
     }
 
     pub(super) fn name_of(&self, node: NodeId) -> String {
@@ -178,6 +177,17 @@ pub(super) fn require_quorum(core: &RaftNode) -> Result<(), ConsensusError> {
         return Err(ConsensusError::Unavailable(text.into()));
     }
     Ok(())
+}
+
+/// Like [`acked_within`], but false for a follower that no longer stores entries.
+pub(super) fn is_responsive(
+    core: &RaftNode,
+    metrics: &EngineMetrics,
+    node: NodeId,
+    window: Duration,
+) -> bool {
+    let stalled = core.progress.lock().stalled_for(metrics, node);
+    stalled < STALL_TIMEOUT && acked_within(metrics, node, window)
 }
 
 /// Returns whether `node` acknowledged this leader within `window`.

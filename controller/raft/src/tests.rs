@@ -7,6 +7,7 @@ mod divergence;
 mod conformance;
 mod feature_level;
 mod founding;
+mod hung_disk;
 mod membership;
 mod address_changes;
 mod peer_port;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::core::RaftNode;
-use crate::status::acked_within;
+use crate::core::{EngineMetrics, RaftNode};
+use crate::status::is_responsive;
 use crate::transport::wire::LeaderRequest;
 use crate::{MembershipError, NodeId, Raft};
 
@@ -72,7 +72,7 @@ impl Raft {
             return Ok(());
         }
         // Otherwise there would be no leader until the next election.
-        if !acked_within(&core.metrics(), to, MAX_TARGET_SILENCE) {
+        if !can_take_over(core, &core.metrics(), to) {
             let text = format!(
                 "{} is unreachable, so it cannot become the leader",
                 self.name_of(to)
@@ -84,14 +84,17 @@ impl Raft {
     }
 }
 
+fn can_take_over(core: &RaftNode, metrics: &EngineMetrics, node: NodeId) -> bool {
+    is_responsive(core, metrics, node, MAX_TARGET_SILENCE)
+}
+
 /// Returns the responsive voter with the longest log, other than this one.
 fn most_up_to_date(core: &RaftNode, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
     let metrics = core.metrics();
-    let is_responsive = |id: &NodeId| acked_within(&metrics, *id, MAX_TARGET_SILENCE);
     let replication = metrics.replication.as_ref()?;
-    let others = replication
-        .iter()
-        .filter(|(id, _)| voters.contains(id) && **id != core.node && is_responsive(id));
+    let others = replication.iter().filter(|(id, _)| {
+        voters.contains(id) && **id != core.node && can_take_over(core, &metrics, **id)
+    });
     others
         .max_by_key(|(_, matched)| **matched)
         .map(|(id, _)| *id)

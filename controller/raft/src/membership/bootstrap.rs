@@ -204,6 +204,8 @@ impl Raft {
         loop {
             let (latest, catching_up, stopped) = {
                 let snapshot = metrics.borrow_watched();
+                let now = std::time::Instant::now();
+                core.progress.lock().observe(&snapshot, now);
                 (
                     leadership(&snapshot),
                     maintenance::awaits_promotion(&snapshot),

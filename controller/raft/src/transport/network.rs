@@ -328,8 +328,15 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         });
         Box::pin(async move {
             let mut client = self.client(self.kind)?;
-            let responses = match client.append(messages).await {
-                Ok(responses) => responses.into_inner(),
+            let opening = client.append(messages);
+            let opened = if self.kind == ChannelKind::Heartbeats {
+                // The next heartbeat waits for this one, and may have a new address to try.
+                with_timeout(KEEPALIVE_TIMEOUT, opening).await
+            } else {
+                opening.await.map(Response::into_inner)
+            };
+            let responses = match opened {
+                Ok(responses) => responses,
                 Err(status) => {
                     let error = to_rpc_error(status);
                     // openraft backs off only from an unreachable peer.
