@@ -13,6 +13,7 @@ mod endpoint;
 mod external;
 mod fault;
 mod gateway;
+mod listing;
 mod mirror;
 mod redirect;
 mod request;

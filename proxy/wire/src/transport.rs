@@ -14,11 +14,13 @@
 //! - A PING stands for a keepalive ping of the client application.
 
 mod batch;
+mod closing;
 mod connection;
 mod driver;
 mod keepalive;
 mod liveness;
 mod path_repair;
+mod peer;
 mod pool;
 mod receive;
 mod repaired_io;
@@ -37,8 +39,10 @@ pub use connector::MtlsConnector;
 pub use external::{ExternalConnector, ExternalStream};
 pub(crate) use keepalive::ClientPings;
 pub use keepalive::PingScanner;
+pub(crate) use liveness::Silence;
 #[cfg(any(test, feature = "testing"))]
 pub use path_repair::check_repair;
+pub use peer::{Listing, TcpPath};
 pub use pool::{Dial, DialError, Http2Pool};
 pub use receive::RecvBody;
 pub(crate) use send::{SendBody, SendBodyError};

@@ -16,7 +16,7 @@ pub use fd_store::{ServiceManager, notify_ready};
 pub use listening::other_user_listens;
 pub use prefixed::Prefixed;
 pub use redirected::{is_redirected, source_address};
-pub use sock_diag::{SockDiag, SocketOwner, is_trusted_uid};
+pub use sock_diag::{SockDiag, SocketOwner, is_trusted_uid, retransmissions};
 pub use transparent::{TransparentSockets, acquire_capability, drop_capability, is_transparent};
 
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};

@@ -95,8 +95,10 @@ async fn serve_accepted(
         }
     }
     let (client, work) = (transport::ClientKind::Proxy(revision), shared.drain.guard());
+    let path = transport::TcpPath::of(tls.get_ref().0);
     let serving = transport::serve(
         tls,
+        path,
         client,
         shared.limits,
         work,

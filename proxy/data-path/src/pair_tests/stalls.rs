@@ -20,6 +20,7 @@ use tokio::time::timeout;
 const PAUSE: Duration = Duration::from_secs(8);
 /// TCP's retransmission timeout doubles during a pause.
 const RECOVERY: Duration = Duration::from_secs(60);
+const POST: &str = "POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
 
 /// Moves the thread of this test into a new network namespace.
 fn isolate() {
@@ -50,17 +51,21 @@ fn drop_packets(pair: &ProxyPair, action: &str) {
     }
 }
 
+async fn tcp_echo_pair() -> ProxyPair {
+    let echo = apps::raw(|mut stream| async move {
+        let (mut read, mut write) = stream.split();
+        tokio::io::copy(&mut read, &mut write).await.ok();
+    });
+    ProxyPair::new(echo, Protocol::Tcp).await
+}
+
 #[tokio::test]
 async fn established_connections_survive_a_network_pause() {
     if skip_unless_root() {
         return;
     }
     isolate();
-    let echo = apps::raw(|mut stream| async move {
-        let (mut read, mut write) = stream.split();
-        tokio::io::copy(&mut read, &mut write).await.ok();
-    });
-    let pair = ProxyPair::new(echo, Protocol::Tcp).await;
+    let pair = tcp_echo_pair().await;
     let mut busy = TcpStream::connect(pair.listen).await.unwrap();
     let mut idle = TcpStream::connect(pair.listen).await.unwrap();
     for stream in [&mut busy, &mut idle] {
@@ -82,7 +87,89 @@ async fn established_connections_survive_a_network_pause() {
 }
 
 #[tokio::test]
-async fn unresponsive_sidecar_keeps_posts_while_gets_fail_over() {
+async fn a_connection_to_a_withdrawn_endpoint_closes_once_that_is_silent() {
+    if skip_unless_root() {
+        return;
+    }
+    isolate();
+    let pair = tcp_echo_pair().await;
+    let mut stream = TcpStream::connect(pair.listen).await.unwrap();
+    for _ in 0..2 {
+        stream.write_u8(1).await.unwrap();
+        assert_eq!(stream.read_u8().await.unwrap(), 1);
+        pair.endpoints(Vec::new());
+    }
+    drop_packets(&pair, "-A");
+    assert!(timeout(RECOVERY, stream.read_u8()).await.unwrap().is_err());
+}
+
+#[tokio::test]
+async fn a_drain_does_not_wait_for_a_silent_client() {
+    if skip_unless_root() {
+        return;
+    }
+    isolate();
+    let pair = ProxyPair::new(echo_server(), Protocol::Http1).await;
+    assert_eq!(get(pair.listen, "/").await.0, 200);
+    drop_packets(&pair, "-A");
+    assert_eq!(pair.server.drain.drain(3 * PAUSE).await, 0);
+}
+
+#[tokio::test]
+async fn a_post_waits_for_a_sidecar_whose_host_acknowledges() {
+    let application = echo_server();
+    let pair = ProxyPair::new(application, Protocol::Http1).await;
+    let (is_open, gate) = tokio::sync::watch::channel(true);
+    let mesh = pair.mesh;
+    // A relay that stops forwarding, as a frozen sidecar stops reading.
+    let relay = apps::raw(move |mut client| {
+        let mut gate = gate.clone();
+        async move {
+            let mut server = TcpStream::connect(mesh).await.unwrap();
+            let mut copying =
+                std::pin::pin!(tokio::io::copy_bidirectional(&mut client, &mut server));
+            while gate.wait_for(|is_open| *is_open).await.is_ok() {
+                tokio::select! {
+                    biased;
+                    _ = gate.changed() => {}
+                    _ = &mut copying => return,
+                }
+            }
+        }
+    });
+    pair.endpoints(vec![endpoint(application, Some(relay.port()))]);
+    assert_eq!(get(pair.listen, "/").await.0, 200);
+    is_open.send_replace(false);
+    let mut post = tokio::spawn(apps::send_raw(pair.listen, POST));
+    assert!(timeout(PAUSE, &mut post).await.is_err());
+    is_open.send_replace(true);
+    assert!(post.await.unwrap().starts_with("HTTP/1.1 200 "));
+}
+
+#[tokio::test]
+async fn a_request_in_flight_fails_when_its_host_disappears() {
+    if skip_unless_root() {
+        return;
+    }
+    isolate();
+    let (received, mut arrivals) = tokio::sync::mpsc::unbounded_channel();
+    let slow = apps::raw(move |mut stream| {
+        let received = received.clone();
+        async move {
+            stream.read_u8().await.unwrap();
+            received.send(stream).unwrap();
+        }
+    });
+    let pair = ProxyPair::new(slow, Protocol::Http1).await;
+    let mut post = tokio::spawn(apps::send_raw(pair.listen, POST));
+    let _unanswered = arrivals.recv().await.unwrap();
+    assert!(timeout(Duration::from_secs(2), &mut post).await.is_err());
+    drop_packets(&pair, "-A");
+    assert!(post.await.unwrap().starts_with("HTTP/1.1 503 "));
+}
+
+#[tokio::test]
+async fn posts_to_an_unreachable_host_fail_while_gets_fail_over() {
     if skip_unless_root() {
         return;
     }
@@ -96,9 +183,7 @@ async fn unresponsive_sidecar_keeps_posts_while_gets_fail_over() {
     assert_eq!(get(pair.listen, "/").await.0, 200);
     drop_packets(&pair, "-A");
     let mut post = TcpStream::connect(pair.listen).await.unwrap();
-    post.write_all(b"POST / HTTP/1.1\r\nhost: a\r\n\r\n")
-        .await
-        .unwrap();
+    post.write_all(POST.as_bytes()).await.unwrap();
     let mut waiting = tokio::spawn(get(pair.listen, "/"));
     assert!(timeout(Duration::from_secs(1), &mut waiting).await.is_err());
 
@@ -110,20 +195,18 @@ async fn unresponsive_sidecar_keeps_posts_while_gets_fail_over() {
         assert_eq!(request.await.unwrap().0, 200);
     }
     for _ in 0..2 {
-        let request = "POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
         assert!(
-            apps::send_raw(pair.listen, request)
+            apps::send_raw(pair.listen, POST)
                 .await
                 .starts_with("HTTP/1.1 200 ")
         );
     }
-    drop_packets(&pair, "-D");
     let mut status = [0; 12];
     timeout(RECOVERY, post.read_exact(&mut status))
         .await
         .unwrap()
         .unwrap();
-    assert_eq!(&status, b"HTTP/1.1 200");
+    assert_eq!(&status, b"HTTP/1.1 503");
 }
 
 /// Begins a response, and then hangs.

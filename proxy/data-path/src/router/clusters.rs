@@ -53,7 +53,7 @@ impl Router {
                 Some(config) => {
                     EndpointClient::external(ExternalClient::new(self, config, timeout), load)
                 }
-                None => EndpointClient::new(endpoint, timeout, &self.shared, load),
+                None => EndpointClient::new(cluster, endpoint, &self.shared, load),
             };
             if self.is_gateway {
                 let backend = GatewayBackend::new(cluster, endpoint, &self.shared, &client.load);

@@ -3,12 +3,13 @@
 use super::backend_tls::BackendTls;
 use super::external::ExternalClient;
 use super::gateway::GatewayBackend;
+use super::listing::EndpointListing;
 use crate::shared::WorkerContext;
 use http::{HeaderValue, Response};
 use proxy_core::telemetry::metrics::LocalityLoad;
 use proxy_core::util::dns_client::DialledAddress;
 use proxy_core::util::net::{ConnectError, Dialer};
-use proxy_rules::snapshot::{Endpoint, MeshProtocol};
+use proxy_rules::snapshot::{Cluster, Endpoint, MeshProtocol};
 use proxy_wire::http::{
     Body, BoxedRequest, ConnectionAuth, ExchangeError, Failure, HttpClient, TunnelError, exchange,
     tunnel,
@@ -74,13 +75,13 @@ pub(crate) enum OpaqueError {
 
 impl EndpointClient {
     pub(super) fn new(
+        cluster: &Cluster,
         endpoint: &Endpoint,
-        connect_timeout: Duration,
         shared: &WorkerContext,
         load: Arc<LocalityLoad>,
     ) -> Self {
         Self {
-            transport: EndpointTransport::new(endpoint, connect_timeout, shared),
+            transport: EndpointTransport::new(cluster, endpoint, shared),
             load,
             gateway: None,
             is_remote: endpoint.is_remote(),
@@ -198,7 +199,8 @@ impl EndpointClient {
 }
 
 impl EndpointTransport {
-    fn new(endpoint: &Endpoint, connect_timeout: Duration, shared: &WorkerContext) -> Self {
+    fn new(cluster: &Cluster, endpoint: &Endpoint, shared: &WorkerContext) -> Self {
+        let connect_timeout = cluster.connect_timeout;
         let (tasks, metrics) = (shared.tasks.clone(), shared.metrics.clone());
         let Some(address) = &endpoint.mesh else {
             let dialer = Dialer::new(vec![endpoint.address]);
@@ -210,12 +212,16 @@ impl EndpointTransport {
             MtlsConnector::new(endpoint.address, address, alpn, tls_context, metrics)
         };
         match address.protocol {
-            MeshProtocol::Native => Self::Mesh {
-                peer: Http2Pool::mtls(connector(Alpn::Native), shared.limits, tasks.clone()),
-                port: HeaderValue::from(endpoint.address.port()),
-                tasks,
-                pinned_client: OnceLock::new(),
-            },
+            MeshProtocol::Native => {
+                let listing = Arc::new(EndpointListing::new(cluster, endpoint, shared));
+                let connector = connector(Alpn::Native).with_listing(listing);
+                Self::Mesh {
+                    peer: Http2Pool::mtls(connector, shared.limits, tasks.clone()),
+                    port: HeaderValue::from(endpoint.address.port()),
+                    tasks,
+                    pinned_client: OnceLock::new(),
+                }
+            }
             MeshProtocol::Plain => {
                 let connectors = (connector(Alpn::Http1), connector(Alpn::Http2));
                 let client = HttpClient::mtls(connectors, connect_timeout, shared.limits, tasks);

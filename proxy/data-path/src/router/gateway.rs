@@ -51,7 +51,7 @@ impl GatewayBackend {
         let (timeout, external) = (cluster.connect_timeout, cluster.external.as_ref());
         let settings = cluster.gateway_tls.as_ref().filter(|_| external.is_none());
         let tls = settings.map(|settings| {
-            let carrier = EndpointClient::new(endpoint, timeout, shared, load.clone());
+            let carrier = EndpointClient::new(cluster, endpoint, shared, load.clone());
             BackendTls::new(settings, carrier, endpoint.address, timeout, shared)
         });
         Self {

@@ -47,7 +47,10 @@ pub async fn serve_http2(
             () = server.closing.notified() => {}
         }
     };
-    let result = transport::serve(io, client, limits, work, shutdown, |it| server.admit(it)).await;
+    let result = transport::serve(io, None, client, limits, work, shutdown, |it| {
+        server.admit(it)
+    })
+    .await;
     if let Err(error) = result {
         tracing::debug!(%error, "HTTP/2 connection closed");
     }

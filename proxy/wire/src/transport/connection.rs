@@ -4,7 +4,8 @@ use super::batch::batch_writes;
 use super::driver::Driver;
 use super::flow_control::{MESH_WINDOWS, UnreadBytes, WindowTuner};
 use super::keepalive::{ClientPings, PingWatch};
-use super::liveness::Activity;
+use super::liveness::{Activity, Silence};
+use super::peer::Peer;
 use super::receive::RecvBody;
 use super::{
     CONNECTION_WINDOW, IDLE_TIMEOUT, MAX_APPLICATION_FRAME_SIZE, MAX_FRAME_SIZE, MAX_STREAMS,
@@ -17,8 +18,8 @@ use h2::client::SendRequest;
 use parking_lot::Mutex;
 use proxy_core::config::HttpLimits;
 use proxy_core::util::supervise::Tasks;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -46,6 +47,10 @@ pub struct Connection {
     reads: Arc<Reads>,
     /// Notified at each tick while the server is unresponsive.
     silence: Notify,
+    /// The requests that wait for the head of their response.
+    waiting: AtomicU32,
+    /// Set if the server is an endpoint's sidecar.
+    pub(super) peer: OnceLock<Peer>,
 }
 
 #[derive(Debug)]
@@ -54,7 +59,7 @@ struct LoadState {
     /// No further stream may be opened.
     closed: bool,
     /// No stream may be opened until the server responds again.
-    silent: bool,
+    silence: Option<Silence>,
     idle_since: Instant,
     clients: PingWatch,
 }
@@ -117,13 +122,15 @@ impl Connection {
             state: Mutex::new(LoadState {
                 streams: 0,
                 closed: false,
-                silent: false,
+                silence: None,
                 idle_since: Instant::now(),
                 clients: PingWatch::default(),
             }),
             unread,
             reads,
             silence: Notify::new(),
+            waiting: AtomicU32::new(0),
+            peer: OnceLock::new(),
         });
         let driver = Driver::new(http2, Arc::downgrade(&connection), server, windows);
         tasks.spawn(driver.run(flusher));
@@ -138,7 +145,7 @@ impl Connection {
             .min(self.send.current_max_send_streams());
         let is_full = usize::try_from(state.streams).unwrap_or(usize::MAX) >= limit;
         // A read makes the connection usable again before the next tick.
-        let is_silent = state.silent && !self.reads.received.load(Ordering::Relaxed);
+        let is_silent = state.silence.is_some() && !self.reads.received.load(Ordering::Relaxed);
         if state.closed || is_full || is_silent {
             return None;
         }
@@ -174,16 +181,17 @@ impl Connection {
     /// Returns the activity since the last call.
     pub(super) fn take_activity(&self) -> Activity {
         let mut state = self.state();
+        let awaits_sidecar = self.peer.get().is_some() && self.waiting.load(Ordering::Relaxed) > 0;
         Activity {
             received: self.reads.received.swap(false, Ordering::Relaxed),
-            awaits_server: self.reads.awaits_server.load(Ordering::Relaxed),
+            awaits_server: awaits_sidecar || self.reads.awaits_server.load(Ordering::Relaxed),
             client_pinged: state.clients.take_pinged() && state.streams > 0,
         }
     }
 
-    pub(super) fn set_silent(&self, silent: bool) {
-        self.state().silent = silent;
-        if silent {
+    pub(super) fn set_silence(&self, silence: Option<Silence>) {
+        self.state().silence = silence;
+        if silence.is_some() {
             self.silence.notify_waiters();
         }
     }
@@ -214,14 +222,38 @@ impl StreamLease {
         self.connection.state().clients.insert(client);
     }
 
-    /// Completes within a second while the server does not respond to probes.
-    pub(crate) async fn silent(&self) {
-        self.connection.silence.notified().await;
+    /// Keeps a sidecar probed while a request waits for its response. Completes once the server is
+    /// silent and `should_give_up`, which is then called every second, returns true.
+    pub(crate) async fn given_up(&self, should_give_up: impl Fn(Silence) -> bool) {
+        let _waiting = WaitingGuard::new(&self.connection.waiting);
+        loop {
+            self.connection.silence.notified().await;
+            let silence = self.connection.state().silence;
+            if silence.is_some_and(&should_give_up) {
+                return;
+            }
+        }
     }
 
     /// Marks the connection as closing, so that other requests do not use it.
     pub(crate) fn close(&self) {
         self.connection.close();
+    }
+}
+
+/// Counts one waiting request until it is dropped.
+struct WaitingGuard<'a>(&'a AtomicU32);
+
+impl<'a> WaitingGuard<'a> {
+    fn new(count: &'a AtomicU32) -> Self {
+        count.fetch_add(1, Ordering::Relaxed);
+        Self(count)
+    }
+}
+
+impl Drop for WaitingGuard<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -3,6 +3,7 @@
 
 use super::connection::ServerKind;
 use super::gateways;
+use super::peer::Listing;
 use super::pool::DialError;
 use crate::tls;
 use crate::tls::{AbortableSocket, Alpn, DenyList, Revision, TlsContext};
@@ -32,6 +33,7 @@ pub struct MtlsConnector {
     client: Mutex<Option<(Arc<TlsContext>, Arc<ClientConfig>)>>,
     /// Whether a TLS failure has been logged since the last success.
     failure_logged: AtomicBool,
+    listing: Option<Arc<dyn Listing>>,
 }
 
 impl MtlsConnector {
@@ -53,7 +55,19 @@ impl MtlsConnector {
             metrics,
             client: Mutex::default(),
             failure_logged: AtomicBool::default(),
+            listing: None,
         }
+    }
+
+    /// Marks the endpoint as a sidecar with this listing. Its requests then fail if its host is
+    /// unreachable, and its connections close if it is silent and withdrawn.
+    pub fn with_listing(self, listing: Arc<dyn Listing>) -> Self {
+        let listing = Some(listing);
+        Self { listing, ..self }
+    }
+
+    pub(super) fn listing(&self) -> Option<Arc<dyn Listing>> {
+        self.listing.clone()
     }
 
     /// Returns the address of the endpoint's mesh port.

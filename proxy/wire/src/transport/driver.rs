@@ -3,7 +3,7 @@
 use super::batch::{BatchFlusher, BatchedIo};
 use super::connection::{Connection, ServerKind};
 use super::flow_control::WindowTuner;
-use super::liveness::{Liveness, LivenessAction, TICK};
+use super::liveness::{Liveness, LivenessAction, Silence, TICK};
 use crate::tls::Revision;
 use bytes::Bytes;
 use h2::{Ping, PingPong};
@@ -91,8 +91,15 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Driver<I> {
             }
             None => {}
         }
-        connection.set_silent(self.liveness.is_silent());
-        None
+        let peer = connection.peer.get();
+        let diagnose = || match peer {
+            Some(peer) if peer.path.is_unreachable() => Silence::Unreachable,
+            _ => Silence::Unresponsive,
+        };
+        let silence = self.liveness.is_silent().then(diagnose);
+        connection.set_silence(silence);
+        let is_lost = self.liveness.is_abandoned(silence?) && peer?.listing.is_withdrawn();
+        is_lost.then_some("the endpoint is silent and withdrawn")
     }
 
     fn ping(&mut self, context: &mut Context<'_>) {

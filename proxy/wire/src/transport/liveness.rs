@@ -1,8 +1,9 @@
 //! Liveness probing for HTTP/2 connections, as a pure state machine.
 //!
 //! An unresponsive server alone never closes a connection, because TCP would survive a network
-//! pause. New streams just go elsewhere. The connection closes if a client's keepalive ping would
-//! have timed out without the mesh.
+//! pause. New streams go elsewhere, and requests to an unreachable host fail. The connection closes
+//! if its endpoint is also withdrawn, or if a client's keepalive ping would have timed out without
+//! the mesh.
 
 use std::time::Duration;
 
@@ -14,13 +15,16 @@ const PROBE_AFTER: u32 = 10;
 const SILENT_AFTER: u32 = 4;
 /// How long a client's ping may be unanswered. This is gRPC's default keepalive timeout.
 const KEEPALIVE_TIMEOUT: u32 = 20;
+/// How long a probe may be unanswered by a withdrawn endpoint whose host, or a gateway on the way,
+/// still acknowledges. On a slow link, the probe may wait behind an upload.
+const WITHDRAWN_TIMEOUT: u32 = 20;
 
 /// What happened on a connection since the last tick.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Activity {
     /// The server sent bytes.
     pub(super) received: bool,
-    /// A stream was opened after the server's last bytes.
+    /// A stream was opened after the server's last bytes, or a sidecar has yet to respond.
     pub(super) awaits_server: bool,
     /// A client pinged while the connection had streams.
     pub(super) client_pinged: bool,
@@ -35,6 +39,15 @@ pub(super) enum LivenessAction {
     Ping,
     /// Close the connection, and fail its streams.
     Close,
+}
+
+/// The cause of an unanswered probe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Silence {
+    /// The server or the network may only be slow.
+    Unresponsive,
+    /// The host of a sidecar acknowledges no packets.
+    Unreachable,
 }
 
 /// The ticks since the server's last bytes, since the probe, and since the client's ping.
@@ -81,6 +94,11 @@ impl Liveness {
     pub(super) fn is_silent(&self) -> bool {
         self.probed >= Some(SILENT_AFTER)
     }
+
+    /// Returns whether the connection should close if its endpoint is withdrawn.
+    pub(super) fn is_abandoned(&self, silence: Silence) -> bool {
+        silence == Silence::Unreachable || self.probed >= Some(WITHDRAWN_TIMEOUT)
+    }
 }
 
 #[cfg(test)]
@@ -121,6 +139,16 @@ mod tests {
                 (vec![(1, LivenessAction::Probe)], Some(5))
             );
         }
+    }
+
+    #[test]
+    fn a_withdrawn_server_gets_more_time_while_its_host_acknowledges() {
+        let mut liveness = Liveness::default();
+        let abandoned_at = (1..100).find(|_| {
+            liveness.tick(Activity::default(), true);
+            liveness.is_abandoned(Silence::Unresponsive)
+        });
+        assert_eq!(abandoned_at, Some(30));
     }
 
     #[test]

@@ -4,6 +4,7 @@
 use super::connection::{Connection, ServerKind, StreamLease};
 use super::connector::MtlsConnector;
 use super::external::{ExternalConnector, ExternalStream};
+use super::peer::{Peer, TcpPath};
 use crate::tls::{Revision, TlsContext, TlsError};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -235,11 +236,13 @@ impl Http2Pool {
                 let server = mtls.server(tls.get_ref().1);
                 let is_current = server == ServerKind::Proxy(Revision::Current);
                 self.is_current_sidecar.store(is_current, Relaxed);
+                let path = TcpPath::of(tls.get_ref().0);
                 let opened = Connection::open(tls, server, &self.limits, &self.tasks).await;
-                (
-                    opened.map_err(handshake_error(mtls.address()))?,
-                    Some(context),
-                )
+                let connection = opened.map_err(handshake_error(mtls.address()))?;
+                if let Some((path, listing)) = path.zip(mtls.listing()) {
+                    connection.peer.get_or_init(|| Peer { path, listing });
+                }
+                (connection, Some(context))
             }
         };
         let lease = connection.lease().ok_or(DialError::Full)?;

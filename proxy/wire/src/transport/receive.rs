@@ -111,6 +111,7 @@ mod tests {
         let never = std::future::pending();
         let serving = serve(
             server_io,
+            None,
             ClientKind::Workload,
             HttpLimits::default(),
             drain.guard(),

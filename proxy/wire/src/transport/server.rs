@@ -2,8 +2,10 @@
 //! writes share one flush and they stop when the connection closes.
 
 use super::batch::batch_writes;
+use super::closing::ClosingWatch;
 use super::flow_control::{EDGE_WINDOWS, MESH_WINDOWS, UnreadBytes, WindowTuner};
 use super::keepalive::ClientPings;
+use super::peer::TcpPath;
 use super::receive::RecvBody;
 use super::repaired_io::RepairedIo;
 use super::{
@@ -22,6 +24,7 @@ use proxy_core::util::drain::DrainGuard;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
@@ -91,9 +94,10 @@ fn builder(client: ClientKind, limits: &HttpLimits) -> h2::server::Builder {
 }
 
 /// Serves a connection until the peer closes it. A drain or `closing` starts a graceful shutdown,
-/// which accepts no new streams and finishes those in flight.
+/// which accepts no new streams and finishes those in flight, unless `path` becomes unreachable.
 pub async fn serve<I, H, F>(
     io: I,
+    path: Option<TcpPath>,
     client: ClientKind,
     limits: HttpLimits,
     work: DrainGuard,
@@ -106,7 +110,9 @@ where
     F: Future<Output = ()>,
 {
     let (io, flusher) = batch_writes(io);
-    let mut serving = pin!(serve_streams(io, client, limits, work, closing, handler));
+    let mut serving = pin!(serve_streams(
+        io, path, client, limits, work, closing, handler
+    ));
     poll_fn(|context| {
         let result = serving.as_mut().poll(context);
         flusher.flush(context);
@@ -117,6 +123,7 @@ where
 
 async fn serve_streams<I, H, F>(
     io: I,
+    path: Option<TcpPath>,
     client: ClientKind,
     limits: HttpLimits,
     mut work: DrainGuard,
@@ -143,18 +150,27 @@ where
     let mut streams = FuturesUnordered::new();
     let opened = Instant::now();
     let mut shutdown = pin!(async move {
-        tokio::select! {
-            () = work.signalled() => {}
-            () = closing => {}
-        }
+        let is_drain = tokio::select! {
+            () = work.signalled() => true,
+            () = closing => false,
+        };
         // A client that waits for SETTINGS must still be able to send its request.
         tokio::time::sleep_until(opened + FIRST_REQUEST_GRACE).await;
+        is_drain
     });
-    let mut closing = false;
+    let (mut is_closing, mut watch) = (false, None::<Box<ClosingWatch>>);
     loop {
         let accepting = poll_fn(|context| {
             let accepted = connection.poll_accept(context);
             windows.adjust(&mut connection, context);
+            if let Some(watch) = watch.as_mut().filter(|_| accepted.is_pending())
+                && watch
+                    .poll_abandoned(context, connection.has_streams())
+                    .is_ready()
+            {
+                tracing::debug!("closing the HTTP/2 connection of an unreachable client");
+                return Poll::Ready(None);
+            }
             accepted
         });
         tokio::select! {
@@ -168,8 +184,9 @@ where
                 Some(Err(error)) => return Err(error),
                 None => return Ok(()),
             },
-            () = &mut shutdown, if !closing => {
-                closing = true;
+            is_drain = &mut shutdown, if !is_closing => {
+                is_closing = true;
+                watch = path.map(|path| Box::new(ClosingWatch::new(path, is_drain)));
                 connection.graceful_shutdown();
             }
         }

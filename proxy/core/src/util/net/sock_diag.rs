@@ -1,4 +1,5 @@
-//! Socket owner lookup: finds the UID at the other end of a local connection with `sock_diag(7)`.
+//! Socket lookups with `sock_diag(7)`: the UID at the other end of a local connection, and the
+//! retransmissions of a connection.
 
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -58,6 +59,8 @@ struct SocketInfo {
     uid: u32,
     /// 0 if no process holds the socket, in which case `uid` is meaningless.
     inode: u32,
+    /// The retransmissions or TCP probes since the peer's last acknowledgement.
+    retransmissions: u8,
 }
 
 impl SockDiag {
@@ -121,6 +124,17 @@ impl SockDiag {
             _ => Ok(SocketOwner::Unknown),
         }
     }
+}
+
+/// Returns how often the kernel has sent a segment again without any acknowledgement. Fails if the
+/// kernel does not support the query, or has no such connection.
+pub fn retransmissions(local: SocketAddr, remote: SocketAddr) -> io::Result<u8> {
+    let mut netlink = NetlinkSocket {
+        socket: open()?,
+        sequence: 0,
+    };
+    let found = netlink.query(canonical(local), canonical(remote))?;
+    Ok(found.ok_or(io::ErrorKind::NotFound)?.retransmissions)
 }
 
 /// Returns whether `uid` is the process's own user or root, which can read the key from memory
@@ -286,6 +300,7 @@ fn parse_socket(body: &[u8]) -> Option<SocketInfo> {
         remote: SocketAddr::new(address(24)?, port(6)?),
         uid: u32_at(body, 64)?,
         inode: u32_at(body, 68)?,
+        retransmissions: body[3],
     })
 }
 

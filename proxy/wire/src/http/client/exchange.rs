@@ -12,7 +12,7 @@ use crate::http::mesh::{self, FromHttp2};
 use crate::http::upgrade::Upgrade;
 use crate::tls::Revision;
 use crate::transport;
-use crate::transport::{DialError, Http2Pool, SendBodyError, ServerKind, StreamLease};
+use crate::transport::{DialError, Http2Pool, SendBodyError, ServerKind, Silence, StreamLease};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use h2::client::{ResponseFuture, SendRequest};
@@ -33,8 +33,8 @@ const MAX_LEASE_ATTEMPTS: usize = 4;
 /// Sends a request to `peer`. `port` is the target port if the peer is a sidecar.
 ///
 /// `queue` is called before the request waits for a connection, and its result is held meanwhile.
-/// `may_fail_over` is called while the peer does not respond to probes. If it returns true, the
-/// request fails with [`Failure::Reset`].
+/// `may_fail_over` is called while the peer does not respond to probes. If it returns true, or the
+/// peer's host is unreachable, the request fails with [`Failure::Reset`].
 pub async fn exchange<Q>(
     peer: &Arc<Http2Pool>,
     timeout: Duration,
@@ -53,16 +53,11 @@ pub async fn exchange<Q>(
         Err(failure) => return Err(ExchangeError::Unsent(request, failure)),
     };
     let mut exchange = H2Exchange::start(&lease, send, port, request, peer.limits())?;
-    let unresponsive = async {
-        lease.silent().await;
-        while !may_fail_over() {
-            lease.silent().await;
-        }
-    };
+    let should_give_up = |silence| silence == Silence::Unreachable || may_fail_over();
     let response = tokio::select! {
         biased;
         response = poll_fn(|context| exchange.poll(context)) => response?,
-        () = unresponsive => return Err(Failure::Reset.into()),
+        () = lease.given_up(should_give_up) => return Err(Failure::Reset.into()),
     };
     // The body continues after the response has begun, as in a gRPC stream.
     let upload = exchange.sending.map(|sending| {
