@@ -53,6 +53,10 @@ spec:
                     maxLength: 256
                     pattern: ^[-!#$%&'*+.^_`|~0-9A-Za-z]+$
                     type: string
+                  slowStart:
+                    description: "The time over which a new endpoint's share of the traffic rises from a tenth to its full value, so that it can warm up. Not for `ringHash` and `maglev`. Default: off."
+                    pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
+                    type: string
                   type:
                     description: "The algorithm. `peakEwma` and `leastRequest` pick the better of two random endpoints. `ringHash` and `maglev` use consistent hashing to keep a client on one endpoint. Default: `peakEwma`."
                     enum:

@@ -458,6 +458,16 @@ features! {
             detect::balancer(object, |balancer| balancer.algorithm == Algorithm::PeakEwma)
         },
     }
+    SlowStart {
+        label: "load balancing: `slowStart`",
+        envoy: Full,
+        grpc: Ignored("a new endpoint gets its full share at once"),
+        detect: |object| {
+            detect::policy(object, "balancer.slowStart", |spec| {
+                spec.balancer.as_ref().is_some_and(|it| it.slow_start.is_some())
+            })
+        },
+    }
     Locality {
         label: "locality-aware load balancing",
         envoy: Full,

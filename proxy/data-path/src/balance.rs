@@ -1,13 +1,16 @@
 //! Load balancing: picks the endpoint for a request or connection. Per-endpoint statistics survive
 //! snapshot updates.
 
+mod affinity;
 mod ejection;
 mod endpoint;
 mod hashing;
 mod latency;
 mod circuit_breaker;
+mod slow_start;
 mod tiers;
 
+pub use affinity::Affinities;
 pub(crate) use circuit_breaker::{CircuitPermit, Overloaded, RetryPermit};
 pub(crate) use endpoint::{AttemptOutcome, EndpointLease, EndpointState};
 pub(crate) use hashing::hash;
@@ -37,6 +40,7 @@ pub(crate) struct Balancer<T> {
     next_turn: AtomicUsize,
     ejections: Arc<Counter>,
     locality: Locality,
+    affinities: Affinities,
 }
 
 #[derive(Debug)]
@@ -46,6 +50,10 @@ struct BalancerState<T> {
     endpoints: Vec<Arc<EndpointState<T>>>,
     tiers: LocalityTiers,
     table: Option<HashTable>,
+    /// The index of each endpoint in `table` by its hash, if the cluster has session affinity.
+    by_hash: HashMap<u64, usize>,
+    /// When the newest endpoint was added, unless all were there from the start.
+    last_added: Option<Instant>,
 }
 
 impl<T> Balancer<T> {
@@ -58,14 +66,20 @@ impl<T> Balancer<T> {
         ejections: Arc<Counter>,
         make_data: impl Fn(&Endpoint) -> T,
     ) -> Self {
-        let state = BalancerState::new(cluster, source, &locality, &HashMap::new(), make_data);
+        let state = BalancerState::new(cluster, source, &locality, None, make_data);
         Self {
             state: ArcSwap::from_pointee(state),
             counts: Arc::default(),
             next_turn: AtomicUsize::new(0),
             ejections,
             locality,
+            affinities: Affinities::default(),
         }
+    }
+
+    /// Shares the clients' sessions with other balancers.
+    pub(crate) fn with_affinities(self, affinities: Affinities) -> Self {
+        Self { affinities, ..self }
     }
 
     /// Updates the balancer from the current snapshot. Cheap if nothing changed.
@@ -79,24 +93,8 @@ impl<T> Balancer<T> {
         if Arc::ptr_eq(&state.cluster, cluster) && Arc::ptr_eq(&state.source, source) {
             return;
         }
-        // Per-endpoint data embeds these settings, so rebuild it if they change.
-        let is_reusable = state.cluster.connect_timeout == cluster.connect_timeout
-            && state.cluster.external == cluster.external
-            && state.cluster.gateway_tls == cluster.gateway_tls
-            && state.cluster.is_http2 == cluster.is_http2;
-        let previous = state
-            .endpoints
-            .iter()
-            .filter(|_| is_reusable)
-            .map(|previous| (previous.key(), previous.clone()))
-            .collect();
-        let next = BalancerState::new(
-            cluster.clone(),
-            source.clone(),
-            &self.locality,
-            &previous,
-            make_data,
-        );
+        let (cluster, source) = (cluster.clone(), source.clone());
+        let next = BalancerState::new(cluster, source, &self.locality, Some(&state), make_data);
         self.state.store(Arc::new(next));
     }
 
@@ -137,8 +135,10 @@ impl<T> Balancer<T> {
         let untried = |index: usize| !contains(tried, &endpoints[index]);
         let usable = |index: usize| !endpoints[index].is_ejected(now) && untried(index);
         if let Some(table) = &state.table {
-            let index = table
-                .pick(key, usable)
+            let session = self.session_endpoint(&state, key, now);
+            let index = session
+                .filter(|index| usable(*index))
+                .or_else(|| table.pick(key, usable))
                 .or_else(|| state.failover_pick(key, usable))
                 .or_else(|| table.pick(key, untried))
                 .or_else(|| table.pick(key, |_| true))?;
@@ -153,6 +153,10 @@ impl<T> Balancer<T> {
             .or_else(|| tiers.choose(random, untried).filter(|_| !tried.is_empty()))
             .or_else(|| tiers.choose(random, |index| !endpoints[index].is_ejected(now)))
             .unwrap_or_else(|| tiers.all());
+        let is_warming = |window: &Duration| state.last_added.is_some_and(|it| now - it < *window);
+        let window = state.cluster.slow_start.filter(is_warming);
+        let warm = window.map(|it| slow_start::candidates(endpoints, tier, usable, it, now));
+        let tier = warm.as_deref().unwrap_or(tier);
         let index = match state.cluster.balancing {
             Balancing::RoundRobin => self.round_robin(tier, usable),
             Balancing::LeastRequest => two_choices(tier, usable, |a, b| {
@@ -169,6 +173,19 @@ impl<T> Balancer<T> {
         };
         let index = index.or_else(fallback)?;
         Some(EndpointLease::new(endpoints[index].clone(), now))
+    }
+
+    /// Returns the endpoint of the client `key`, if the cluster has session affinity. An ejection
+    /// does not end a session.
+    fn session_endpoint(&self, state: &BalancerState<T>, key: u64, now: Instant) -> Option<usize> {
+        let timeout = state.cluster.affinity_timeout?;
+        let fresh = state.endpoints[state.table.as_ref()?.pick(key, |_| true)?].hash;
+        let is_listed = |endpoint| state.by_hash.contains_key(&endpoint);
+        let session = (hash(state.cluster.name.as_bytes()), key);
+        let endpoint = self
+            .affinities
+            .renew(session, fresh, is_listed, timeout, now);
+        state.by_hash.get(&endpoint).copied()
     }
 
     /// Returns the endpoint whose data satisfies `predicate`.
@@ -314,12 +331,27 @@ impl<T> BalancerState<T> {
         cluster: Arc<Cluster>,
         source: Arc<Endpoints>,
         locality: &Locality,
-        previous: &HashMap<endpoint::EndpointKey, Arc<EndpointState<T>>>,
+        previous: Option<&Self>,
         make_data: impl Fn(&Endpoint) -> T,
     ) -> Self {
-        let state = |endpoint: &Endpoint| match previous.get(&endpoint::key(endpoint)) {
-            Some(previous) => previous.with_endpoint(endpoint),
-            None => Arc::new(EndpointState::new(endpoint.clone(), make_data(endpoint))),
+        // Per-endpoint data embeds these settings, so rebuild it if they change.
+        let previous = previous.filter(|previous| {
+            previous.cluster.connect_timeout == cluster.connect_timeout
+                && previous.cluster.external == cluster.external
+                && previous.cluster.gateway_tls == cluster.gateway_tls
+                && previous.cluster.is_http2 == cluster.is_http2
+        });
+        let known = previous.iter().flat_map(|previous| &previous.endpoints);
+        let known: HashMap<_, _> = known.map(|state| (state.key(), state)).collect();
+        // The age of the first endpoints is unknown, and most are old.
+        let added = previous.map(|_| Instant::now());
+        let state = |endpoint: &Endpoint| match known.get(&endpoint::key(endpoint)) {
+            Some(known) => known.with_endpoint(endpoint, added),
+            None => Arc::new(EndpointState::new(
+                endpoint.clone(),
+                make_data(endpoint),
+                added,
+            )),
         };
         let healthy = |endpoint: &&Endpoint| endpoint.health == EndpointHealth::Healthy;
         let mut eligible: Vec<_> = source.endpoints.iter().filter(healthy).map(state).collect();
@@ -334,7 +366,12 @@ impl<T> BalancerState<T> {
             Balancing::Maglev(_) => Some(HashTable::maglev(preferred)),
             _ => None,
         };
+        let pinnable = preferred
+            .iter()
+            .filter(|_| cluster.affinity_timeout.is_some());
         Self {
+            by_hash: pinnable.map(|state| state.hash).zip(0..).collect(),
+            last_added: eligible.iter().filter_map(|state| state.added).max(),
             cluster,
             source,
             endpoints: eligible,

@@ -4,7 +4,7 @@
 //! path, and in a debug build without optimization.
 
 pub mod rate_limit;
-pub(crate) mod balance;
+pub mod balance;
 pub mod shared;
 pub(crate) mod router;
 pub mod span_export;

@@ -1,5 +1,6 @@
 //! State that the inbound and outbound data paths share.
 
+use crate::balance::Affinities;
 use crate::rate_limit::RateLimiter;
 use futures_util::FutureExt;
 use proxy_core::config::HttpLimits;
@@ -37,6 +38,8 @@ pub struct WorkerContext {
     pub traffic: TrafficMonitor,
     /// The token buckets of inbound rate limits.
     pub limiter: RateLimiter,
+    /// The endpoints of the clients with session affinity.
+    pub affinities: Affinities,
     /// The access log of inbound traffic.
     pub access_log: AccessLog,
     /// The spawner of connection tasks.

@@ -17,6 +17,7 @@ use proxy_core::util::log_throttle::LogThrottle;
 use proxy_core::util::net::FdStore;
 use proxy_core::util::supervise::{ReadinessGuard, Tasks};
 use proxy_data_path::auth::subscribe_to_authorizers;
+use proxy_data_path::balance::Affinities;
 use proxy_data_path::inbound;
 use proxy_data_path::inbound::KubeletProbes;
 use proxy_data_path::inbound::{Inbound, InboundDemux};
@@ -67,6 +68,7 @@ struct ServedWorkload {
     metrics: Metrics,
     traffic: TrafficMonitor,
     limiter: RateLimiter,
+    affinities: Affinities,
     client_keys: ClientKeys,
     tasks: Tasks,
     rejection_log: Arc<LogThrottle<String>>,
@@ -88,6 +90,7 @@ impl From<&RunningWorkload> for ServedWorkload {
             metrics: state.metrics.clone(),
             traffic: state.traffic.clone(),
             limiter: state.limiter.clone(),
+            affinities: Affinities::default(),
             client_keys: state.start_client_keys(),
             tasks: state.tasks.clone(),
             rejection_log: Arc::default(),
@@ -272,6 +275,7 @@ impl DataPath {
             metrics: workload.metrics.clone(),
             traffic: workload.traffic.clone(),
             limiter: workload.limiter.clone(),
+            affinities: workload.affinities.clone(),
             client_keys: workload.client_keys.clone(),
             access_log: self.access_log.clone(),
             tasks: workload.tasks.clone(),

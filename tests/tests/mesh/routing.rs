@@ -16,5 +16,6 @@ pub(crate) mod retry_conditions;
 pub(crate) mod retries;
 pub(crate) mod services;
 pub(crate) mod sessions;
+mod scale_up;
 pub(crate) mod timeouts;
 pub(crate) mod weights;

@@ -6,7 +6,8 @@ use envoy_types::pb::envoy as theirs;
 use prost::Message;
 use xds_api::envoy::config::cluster::v3::circuit_breakers::{Thresholds, thresholds::RetryBudget};
 use xds_api::envoy::config::cluster::v3::cluster::{
-    ClusterDiscoveryType, CommonLbConfig, DiscoveryType, EdsClusterConfig, LbPolicy,
+    ClusterDiscoveryType, CommonLbConfig, DiscoveryType, EdsClusterConfig, LbConfig, LbPolicy,
+    LeastRequestLbConfig, SlowStartConfig,
 };
 use xds_api::envoy::config::cluster::v3::{CircuitBreakers, Cluster, OutlierDetection};
 use xds_api::envoy::config::core::v3::config_source::ConfigSourceSpecifier;
@@ -379,6 +380,11 @@ fn envoy_reads_a_cluster() {
             healthy_panic_threshold: Some(Percent { value: 1.0 }),
             update_merge_window: seconds(0),
         }),
+        lb_config: Some(LbConfig::LeastRequestLbConfig(LeastRequestLbConfig {
+            slow_start_config: Some(SlowStartConfig {
+                slow_start_window: seconds(30),
+            }),
+        })),
         metadata: metadata(),
         ..Default::default()
     });

@@ -16,6 +16,7 @@ use super::gateway::acme::ACME_LEVEL;
 use super::gateway::listener::{TLS_OPTIONS, TLS_OPTIONS_LEVEL};
 use super::gateway::{GATEWAY_EXTENSIONS_LEVEL, GATEWAY_LEVEL};
 use super::jwt_policy::{JWT_EXTENSIONS_LEVEL, JWT_POLICY_LEVEL, is_suffix};
+use super::traffic_policy::BALANCING_LEVEL;
 use super::{AnyObject, Kind};
 
 #[derive(Clone, Copy)]
@@ -140,6 +141,16 @@ const FIELDS: &[GatedField] = &[
         kind: Kind::JwtPolicy,
         path: "spec.issuers.tokenTypes",
         level: PROTECTION_LEVEL,
+    },
+    GatedField {
+        kind: Kind::TrafficPolicy,
+        path: "spec.balancer.slowStart",
+        level: BALANCING_LEVEL,
+    },
+    GatedField {
+        kind: Kind::MeshSettings,
+        path: "spec.defaults.balancer.slowStart",
+        level: BALANCING_LEVEL,
     },
 ];
 

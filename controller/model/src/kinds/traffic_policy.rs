@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Duration, StringFormat, authorization_policy::TargetRef, is_default, ordered};
 
+/// The feature level of `slowStart`, and of session affinity that outlasts a new endpoint.
+pub const BALANCING_LEVEL: u32 = 4;
+
 /// Configures how clients call a Service: load balancing, retries, timeouts, outlier detection and
 /// circuit breaking. Unset fields come from `MeshSettings.spec.defaults`. A policy for one port
 /// takes precedence over a policy for all ports.
@@ -63,6 +66,10 @@ pub struct Balancer {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("format" = StringFormat::HeaderName))]
     pub hash_header: Option<String>,
+    /// The time over which a new endpoint's share of the traffic rises from a tenth to its full
+    /// value, so that it can warm up. Not for `ringHash` and `maglev`. Default: off.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub slow_start: Option<Duration>,
 }
 
 /// A load balancing algorithm.

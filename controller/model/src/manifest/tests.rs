@@ -228,6 +228,8 @@ fn custom_kinds_are_checked() {
             custom("AuthorizationPolicy", "{selector: {matchLabels: {}}, targetRef: {name: web}, rules: [{from: [{}], to: [{}]}]}"),
             custom("AuthorizationPolicy", "{rules: [{from: [{identities: ['web', 'spiffe://*/sa/a', 'spiffe://test/ns/a/sa/*', 'spiffe://test/ns/a/sa/b']}], to: [{methods: [get], paths: ['a', '/a/*', '*'], ports: [0]}]}]}"),
             custom("TrafficPolicy", "{targetRef: {name: web}}"),
+            custom("TrafficPolicy", "{targetRef: {name: web}, balancer: {type: maglev, slowStart: 1m}}"),
+            custom("TrafficPolicy", "{targetRef: {name: web}, balancer: {slowStart: 0s}}"),
             custom("TrafficPolicy", "{targetRef: {name: web}, balancer: {type: peakEwma, hashHeader: x-user}, timeout: 1s, retries: {attempts: 11, on: [5xx, 503, 200, 6xx, gatewayerror], perTryTimeout: 2s}}"),
             custom("TrafficPolicy", "{targetRef: {name: web}, timeout: 1s, retries: {attempts: 2, on: [5xx, 503, 5xx], perTryTimeout: 2s, backoff: {base: 0s}, budget: {percent: 0, minConcurrency: 0}}, ejection: {consecutiveErrors: 5, interval: 0s, baseTime: 10s, maxTime: 1s, maxPercent: 0}}"),
             custom("MeshSettings", "{}"),

@@ -1,6 +1,7 @@
 //! Per-endpoint load balancing state: latency, requests in flight and ejection.
 
 use super::ejection::FailureRecord;
+use super::hashing::endpoint_hash;
 use super::latency::PeakEwma;
 use parking_lot::Mutex;
 use proxy_rules::snapshot::{Endpoint, MeshAddress, OutlierConfig};
@@ -44,6 +45,10 @@ pub(crate) struct EndpointState<T> {
     pub endpoint: Endpoint,
     /// The caller's per-endpoint data.
     pub data: Arc<T>,
+    /// The endpoint's identity for consistent hashing.
+    pub(super) hash: u64,
+    /// When it appeared or became healthy, unless that was before the balancer existed.
+    pub(super) added: Option<Instant>,
     stats: Arc<EndpointStats>,
 }
 
@@ -59,9 +64,11 @@ struct EndpointStats {
 }
 
 impl<T> EndpointState<T> {
-    pub(super) fn new(endpoint: Endpoint, data: T) -> Self {
+    pub(super) fn new(endpoint: Endpoint, data: T, added: Option<Instant>) -> Self {
         let start = Instant::now();
         Self {
+            hash: endpoint_hash(&endpoint),
+            added,
             endpoint,
             data: Arc::new(data),
             stats: Arc::new(EndpointStats {
@@ -74,14 +81,25 @@ impl<T> EndpointState<T> {
         }
     }
 
-    /// Returns the state for the same endpoint in a later snapshot.
-    pub(super) fn with_endpoint(self: &Arc<Self>, endpoint: &Endpoint) -> Arc<Self> {
+    /// Returns the state for the same endpoint in a later snapshot. `added` applies if its health
+    /// has changed.
+    pub(super) fn with_endpoint(
+        self: &Arc<Self>,
+        endpoint: &Endpoint,
+        added: Option<Instant>,
+    ) -> Arc<Self> {
         if self.endpoint == *endpoint {
             return self.clone();
         }
         Arc::new(Self {
             endpoint: endpoint.clone(),
             data: self.data.clone(),
+            hash: endpoint_hash(endpoint),
+            added: if self.endpoint.health == endpoint.health {
+                self.added
+            } else {
+                added
+            },
             stats: self.stats.clone(),
         })
     }

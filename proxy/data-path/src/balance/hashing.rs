@@ -2,6 +2,7 @@
 //! §3.4).
 
 use super::EndpointState;
+use proxy_rules::snapshot::Endpoint;
 use std::sync::Arc;
 
 /// Ring points for an endpoint of mean weight. With 160, load varies by about 8 %.
@@ -37,8 +38,7 @@ fn mix(mut value: u64) -> u64 {
 
 /// Hashes an endpoint's address and workload. Workloads on one host may share a port, each behind
 /// its own proxy.
-fn endpoint_hash<T>(endpoint: &EndpointState<T>) -> u64 {
-    let endpoint = &endpoint.endpoint;
+pub(super) fn endpoint_hash(endpoint: &Endpoint) -> u64 {
     let (address, namespace, workload) =
         (endpoint.address, &endpoint.namespace, &endpoint.workload);
     hash(format!("{address} {namespace}/{workload}").as_bytes())
@@ -60,7 +60,7 @@ impl HashTable {
         let mut ring = Vec::new();
         for (index, endpoint) in endpoints.iter().enumerate() {
             let own_points = (points * weight(endpoint) / total.max(1)).max(1);
-            let seed = endpoint_hash(endpoint);
+            let seed = endpoint.hash;
             ring.extend((0..own_points).map(|number| (mix(seed ^ mix(number + 1)), to_u32(index))));
         }
         ring.sort_unstable();
@@ -123,7 +123,7 @@ struct MaglevCursor {
 
 impl MaglevCursor {
     fn new<T>(endpoint: &EndpointState<T>) -> Self {
-        let seed = endpoint_hash(endpoint);
+        let seed = endpoint.hash;
         let weight = weight(endpoint);
         Self {
             next: seed % MAGLEV_SLOTS,

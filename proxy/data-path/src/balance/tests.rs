@@ -38,6 +38,8 @@ fn cluster(balancing: Balancing) -> Cluster {
         external: None,
         gateway_tls: None,
         is_http2: false,
+        slow_start: None,
+        affinity_timeout: None,
         name: "demo/api:80".into(),
         namespace: "demo".into(),
         service: "api".into(),
@@ -77,6 +79,63 @@ fn pick_counts<T>(balancer: &Balancer<T>, count: u64, now: Instant) -> HashMap<u
             .or_default() += 1;
     }
     picked
+}
+
+#[test]
+fn a_new_endpoint_gets_a_rising_share_during_its_slow_start() {
+    for balancing in [
+        Balancing::PeakEwma,
+        Balancing::LeastRequest,
+        Balancing::RoundRobin,
+    ] {
+        let cluster = Arc::new(Cluster {
+            slow_start: Some(1_000 * SECOND),
+            ..cluster(balancing.clone())
+        });
+        let balancer = balancer(balancing, n_endpoints(3));
+        balancer.refresh(&cluster, &n_endpoints(4), |_| ());
+        let now = Instant::now();
+        let check = |age: u32, expected: std::ops::Range<u64>| {
+            let counts = pick_counts(&balancer, 20_000, now + age * SECOND);
+            let old = [1, 2, 3].map(|port| counts[&port]);
+            let is_even = old.iter().all(|count| count.abs_diff(old[0]) < 700);
+            assert!(
+                expected.contains(&counts[&4]) && is_even,
+                "{age}: {counts:?}"
+            );
+        };
+        check(50, 300..700);
+        check(500, 2_100..2_900);
+        check(1_000, 4_500..5_500);
+        // Without a warm endpoint, the new ones share all traffic.
+        balancer.refresh(&cluster, &endpoints(vec![endpoint(4), endpoint(5)]), |_| ());
+        let counts = pick_counts(&balancer, 2_000, now + 50 * SECOND);
+        assert!(counts[&4].abs_diff(counts[&5]) < 300, "{counts:?}");
+    }
+}
+
+#[test]
+fn a_session_lasts_until_its_endpoint_goes_or_it_expires() {
+    let balancing = Balancing::RingHash(HashKey::Client);
+    let cluster = Arc::new(Cluster {
+        affinity_timeout: Some(10 * SECOND),
+        ..cluster(balancing.clone())
+    });
+    let (affinities, now) = (Affinities::default(), Instant::now());
+    // Each pick is that of another worker.
+    let pick = |source, seconds: u32| {
+        let worker = balancer(balancing.clone(), n_endpoints(1));
+        let worker = worker.with_affinities(affinities.clone());
+        worker.refresh(&cluster, &source, |_| ());
+        pick_counts(&worker, 200, now + seconds * SECOND)
+    };
+    let first = pick(n_endpoints(2), 0);
+    assert_eq!(pick(n_endpoints(6), 9), first);
+    assert_eq!(pick(n_endpoints(6), 18), first);
+    let moved = pick(endpoints((2..=6).map(endpoint).collect()), 18);
+    assert!(moved[&2] >= first[&2] && moved.len() == 5, "{moved:?}");
+    assert_eq!(pick(n_endpoints(6), 18), moved);
+    assert_eq!(pick(n_endpoints(6), 28).len(), 6);
 }
 
 fn fail(balancer: &Balancer<()>, port: u16, outcome: AttemptOutcome, times: usize, now: Instant) {

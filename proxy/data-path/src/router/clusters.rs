@@ -68,9 +68,8 @@ impl Router {
         }
         let (cluster, endpoints) = (cluster.clone(), endpoints.clone());
         let (locality, ejections) = (self.locality.clone(), metrics.ejections(name));
-        let balancer = Arc::new(Balancer::new(
-            cluster, endpoints, locality, ejections, new_client,
-        ));
+        let balancer = Balancer::new(cluster, endpoints, locality, ejections, new_client);
+        let balancer = Arc::new(balancer.with_affinities(self.shared.affinities.clone()));
         cache.balancers.insert(name.clone(), balancer.clone());
         Some(balancer)
     }

@@ -127,6 +127,12 @@ pub struct Cluster {
     /// The load balancing algorithm.
     #[serde(flatten)]
     pub balancing: Balancing,
+    /// The time over which a new endpoint's share rises to its full value.
+    #[serde(serialize_with = "readable", skip_serializing_if = "Option::is_none")]
+    pub slow_start: Option<Duration>,
+    /// If set, a hash key keeps its endpoint until it has been unused for this long.
+    #[serde(serialize_with = "readable", skip_serializing_if = "Option::is_none")]
+    pub affinity_timeout: Option<Duration>,
     /// Outlier detection. `None` disables it.
     pub outlier: Option<OutlierConfig>,
     /// The circuit breakers.

@@ -11,6 +11,8 @@ fn a_cluster_shows_its_hash_key_and_outlier_detection() {
         external: None,
         gateway_tls: None,
         is_http2: false,
+        slow_start: None,
+        affinity_timeout: None,
         name: "shop/api:80".into(),
         namespace: "shop".into(),
         service: "api".into(),

@@ -50,6 +50,11 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Cluster, Validat
     Ok(Cluster {
         name: Arc::clone(name),
         balancing: balancing(&destination)?,
+        slow_start: optional_duration("slow_start", destination.slow_start.as_ref())?,
+        affinity_timeout: optional_duration(
+            "affinity_timeout",
+            destination.affinity_timeout.as_ref(),
+        )?,
         namespace: destination.namespace.into(),
         service: destination.service.into(),
         port: port("port", destination.port)?,

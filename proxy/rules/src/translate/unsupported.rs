@@ -64,6 +64,7 @@ impl StripSupported for Cluster {
     fn strip(&mut self) {
         let original = std::mem::take(self);
         self.alt_stat_name = original.alt_stat_name;
+        self.lb_config = original.lb_config;
         self.common_lb_config = original.common_lb_config;
         self.transport_socket_matches = original.transport_socket_matches;
         self.transport_socket = original.transport_socket;

@@ -38,6 +38,7 @@ async fn each_algorithm_distributes_as_specified(kinds: [SidecarKind; 2]) -> any
     let listeners = mesh.add_services("http", &services).await?;
     let balancer = |algorithm: &str| match algorithm {
         "ringHash" | "maglev" => json!({"balancer": {"type": algorithm, "hashHeader": "x-user"}}),
+        "leastRequest" => json!({"balancer": {"type": algorithm, "slowStart": "2s"}}),
         _ => json!({"balancer": {"type": algorithm}}),
     };
     let policies: Vec<String> = names

@@ -1913,6 +1913,15 @@ pub struct Destination {
     /// and HTTP/1.1 for the others. From feature level 2.
     #[prost(bool, tag = "8")]
     pub is_http2: bool,
+    /// The time over which a new endpoint's share rises to its full value. From feature level 4.
+    #[prost(message, optional, tag = "9")]
+    pub slow_start: ::core::option::Option<super::super::google::protobuf::Duration>,
+    /// Set for `sessionAffinity: ClientIP`. A client keeps its endpoint until it has been idle for
+    /// this long. From feature level 4.
+    #[prost(message, optional, tag = "10")]
+    pub affinity_timeout: ::core::option::Option<
+        super::super::google::protobuf::Duration,
+    >,
 }
 impl ::prost::Name for Destination {
     const NAME: &'static str = "Destination";

@@ -1,4 +1,4 @@
-//! The parts of a Kubernetes Service that the mesh ignores, but that its `ServiceImport` must have.
+//! The parts of a Service that exist only on Kubernetes. Its `ServiceImport` must have them.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,7 @@ use crate::kinds::is_default;
 /// The default of `sessionAffinityConfig.clientIP.timeoutSeconds`.
 pub const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 
-/// The fields of a Service that only Kubernetes acts on.
+/// The fields of a Service that only Kubernetes sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct KubernetesOnly {

@@ -31,7 +31,7 @@ const IGNORED: [(&str, &str, &str); 14] = [
     (
         "sessionAffinityConfig",
         "",
-        "session affinity does not expire",
+        "session affinity expires after three idle hours",
     ),
 ];
 

@@ -5,7 +5,7 @@ use crate::kinds::Failover;
 use crate::kinds::{
     Duration, TrafficPolicySpec,
     mesh_settings::Defaults,
-    traffic_policy::{Ejection, Retries},
+    traffic_policy::{Balancer, Ejection, Retries},
 };
 
 pub(super) fn check(spec: &TrafficPolicySpec, validator: &mut ObjectValidator<'_>) {
@@ -24,13 +24,8 @@ pub(super) fn check(spec: &TrafficPolicySpec, validator: &mut ObjectValidator<'_
 }
 
 pub(super) fn check_settings(settings: &Defaults, at: &str, validator: &mut ObjectValidator<'_>) {
-    if let Some(balancer) = &settings.balancer
-        && balancer.hash_header.is_some()
-        && !balancer.algorithm.uses_hash()
-    {
-        let message =
-            "`hashHeader` requires ringHash or maglev; change `type`, or remove `hashHeader`";
-        validator.error(format!("{at}.balancer.hashHeader"), message);
+    if let Some(balancer) = &settings.balancer {
+        check_balancer(balancer, at, validator);
     }
     if let Some(retries) = &settings.retries {
         check_retries(retries, settings.timeout, at, validator);
@@ -42,6 +37,25 @@ pub(super) fn check_settings(settings: &Defaults, at: &str, validator: &mut Obje
         let message = "the timeout must be greater than 0s; remove the field to use the default";
         validator.error(format!("{at}.connectTimeout"), message);
     }
+}
+
+fn check_balancer(balancer: &Balancer, at: &str, validator: &mut ObjectValidator<'_>) {
+    let uses_hash = balancer.algorithm.uses_hash();
+    if balancer.hash_header.is_some() && !uses_hash {
+        let message =
+            "`hashHeader` requires ringHash or maglev; change `type`, or remove `hashHeader`";
+        validator.error(format!("{at}.balancer.hashHeader"), message);
+    }
+    let message = match balancer.slow_start {
+        Some(_) if uses_hash => {
+            "ringHash and maglev have no slow start; change `type`, or remove `slowStart`"
+        }
+        Some(window) if window.is_zero() => {
+            "the slow start must be longer than 0s; remove the field to turn it off"
+        }
+        _ => return,
+    };
+    validator.error(format!("{at}.balancer.slowStart"), message);
 }
 
 fn check_retries(

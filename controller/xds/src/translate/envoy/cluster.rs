@@ -34,8 +34,8 @@ use crate::names::{self, AppClusterName, PodPort, ServicePortRef};
 use crate::translate::TranslatedResource;
 use crate::translate::messages::{duration, pack, proto_duration, uint32};
 use crate::translate::upstream::cluster::{
-    BUDGET_PERCENT, base_eds_cluster, closest_lb_policy, eds_resource, retry_budget, thresholds,
-    to_outlier_detection,
+    BUDGET_PERCENT, base_eds_cluster, closest_lb_policy, eds_resource, retry_budget, slow_start,
+    thresholds, to_outlier_detection,
 };
 use crate::translate::upstream::endpoint_at;
 use crate::translate::upstream::policy::{PortPolicy, policy};
@@ -214,6 +214,7 @@ fn eds_cluster_config(
         eds_cluster_config: Some(eds),
         connect_timeout: Some(duration(policy.connect_timeout)),
         lb_policy: closest_lb_policy(&policy.balancer) as i32,
+        lb_config: slow_start(&policy.balancer),
         circuit_breakers: Some(circuit_breakers(policy)),
         common_lb_config: Some(CommonLbConfig {
             healthy_panic_threshold: Some(Percent {

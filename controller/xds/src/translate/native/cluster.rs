@@ -18,7 +18,7 @@ use crate::translate::upstream::protocol::protocol_of;
 use controller_model::Mesh;
 use controller_model::kinds::backend_tls_policy::{BackendTlsPolicy, SKIP_VERIFY_LEVEL};
 use controller_model::kinds::gateway::GATEWAY_LEVEL;
-use controller_model::kinds::traffic_policy::{Algorithm, Balancer};
+use controller_model::kinds::traffic_policy::{Algorithm, BALANCING_LEVEL, Balancer};
 
 pub(super) fn translate(
     mesh: &Mesh,
@@ -33,6 +33,10 @@ pub(super) fn translate(
         external,
         ..Destination::default()
     };
+    if mesh.level() >= BALANCING_LEVEL {
+        extras.slow_start = policy.balancer.slow_start.map(duration);
+        extras.affinity_timeout = policy.affinity_timeout.map(duration);
+    }
     if mesh.level() >= GATEWAY_LEVEL {
         let tls = mesh.service_tls_policy(&port.service, port.port);
         extras.gateway_tls = tls.map(|tls| gateway_tls(mesh, tls));

@@ -290,6 +290,10 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
             "balancer: {type: leastRequest}",
             "balancer: {type: peakEwma}",
         ]),
+        Feature::SlowStart => policies([
+            "balancer: {type: roundRobin}",
+            "balancer: {type: roundRobin, slowStart: 30s}",
+        ]),
         Feature::Locality => ["eu/a", "us/a"].map(|locality| {
             Command::Register(Instance {
                 generation: 2,

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use xds_api::envoy::config::cluster::v3::circuit_breakers::Thresholds;
 use xds_api::envoy::config::cluster::v3::circuit_breakers::thresholds::RetryBudget;
 use xds_api::envoy::config::cluster::v3::cluster::{
-    ClusterDiscoveryType, DiscoveryType, EdsClusterConfig, LbPolicy,
+    ClusterDiscoveryType, DiscoveryType, EdsClusterConfig, LbConfig, LbPolicy,
+    LeastRequestLbConfig, RoundRobinLbConfig, SlowStartConfig,
 };
 use xds_api::envoy::config::cluster::v3::{Cluster, OutlierDetection};
 use xds_api::envoy::r#type::v3::Percent;
@@ -65,6 +66,18 @@ pub(crate) fn closest_lb_policy(balancer: &Balancer) -> LbPolicy {
         Algorithm::RingHash => LbPolicy::RingHash,
         Algorithm::Maglev => LbPolicy::Maglev,
     }
+}
+
+/// Returns Envoy's configuration of the balancer's slow start, if it has one.
+pub(crate) fn slow_start(balancer: &Balancer) -> Option<LbConfig> {
+    let slow_start_config = Some(SlowStartConfig {
+        slow_start_window: Some(duration(balancer.slow_start?)),
+    });
+    Some(if balancer.algorithm == Algorithm::RoundRobin {
+        LbConfig::RoundRobinLbConfig(RoundRobinLbConfig { slow_start_config })
+    } else {
+        LbConfig::LeastRequestLbConfig(LeastRequestLbConfig { slow_start_config })
+    })
 }
 
 /// Returns the circuit breaker thresholds, or `None` if the policy sets none.

@@ -60,6 +60,7 @@ impl<'a> PodTarget<'a> {
     pub(crate) fn policy(&self, mesh: &Mesh, port: &PodPort) -> PortPolicy {
         PortPolicy {
             ejection: None,
+            affinity_timeout: None,
             ..policy(mesh, &self.target(port))
         }
     }

@@ -2,8 +2,8 @@
 
 use crate::names::ServicePortRef;
 use controller_model::Name;
-use controller_model::kinds::Failover;
 use controller_model::kinds::traffic_policy::{Algorithm, Balancer, Ejection, Limits, Retries};
+use controller_model::kinds::{DEFAULT_AFFINITY_SECONDS, Failover};
 use controller_model::kinds::{Duration, SessionAffinity, TrafficPolicySpec};
 use controller_model::{Kind, Mesh, in_namespace};
 
@@ -15,6 +15,8 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct PortPolicy {
     pub(crate) balancer: Balancer,
+    /// Set if the balancer implements the Service's session affinity.
+    pub(crate) affinity_timeout: Option<Duration>,
     pub(crate) retries: Option<Retries>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) connect_timeout: Duration,
@@ -31,12 +33,15 @@ pub(crate) fn policy(mesh: &Mesh, port: &ServicePortRef) -> PortPolicy {
         .map(|entry| entry.object.spec.defaults.clone())
         .unwrap_or_default();
     let ejection = configured.ejection.or(defaults.ejection);
+    let affinity_timeout = affinity_timeout(mesh, port).filter(|_| configured.balancer.is_none());
+    let by_client = affinity_timeout.map(|_| Balancer {
+        algorithm: Algorithm::RingHash,
+        ..Balancer::default()
+    });
+    let balancer = configured.balancer.or(by_client).or(defaults.balancer);
     PortPolicy {
-        balancer: configured
-            .balancer
-            .or_else(|| affinity(mesh, port))
-            .or(defaults.balancer)
-            .unwrap_or_default(),
+        balancer: balancer.unwrap_or_default(),
+        affinity_timeout,
         // Keep a policy with zero attempts: without any policy, a sidecar retries some requests by
         // default.
         retries: configured.retries.or(defaults.retries),
@@ -57,14 +62,15 @@ pub fn fails_over(mesh: &Mesh, service: &Name, port: u16) -> bool {
     spec.is_some_and(|spec| spec.failover == Failover::OtherClusters)
 }
 
-/// Returns the balancer for `sessionAffinity: ClientIP`, which pins a client address to an
-/// endpoint.
-fn affinity(mesh: &Mesh, port: &ServicePortRef) -> Option<Balancer> {
+/// Returns the timeout of `sessionAffinity: ClientIP`, which pins a client address to an endpoint.
+fn affinity_timeout(mesh: &Mesh, port: &ServicePortRef) -> Option<Duration> {
     let spec = mesh.service(&port.service)?;
-    (spec.session_affinity == SessionAffinity::ClientIP).then(|| Balancer {
-        algorithm: Algorithm::RingHash,
-        ..Balancer::default()
-    })
+    let seconds = match spec.kubernetes_only.affinity_seconds {
+        0 => DEFAULT_AFFINITY_SECONDS,
+        seconds => seconds,
+    };
+    let is_set = spec.session_affinity == SessionAffinity::ClientIP;
+    is_set.then(|| Duration::from_secs(seconds.into()))
 }
 
 fn matching_spec<'a>(mesh: &'a Mesh, port: &ServicePortRef) -> Option<&'a TrafficPolicySpec> {

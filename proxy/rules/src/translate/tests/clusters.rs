@@ -27,6 +27,8 @@ fn translates_every_field() {
             ..Default::default()
         }),
         is_http2: true,
+        slow_start: Some(seconds(30)),
+        affinity_timeout: Some(seconds(60)),
     });
     message.outlier_detection = Some(cds::OutlierDetection {
         consecutive_5xx: number(7),
@@ -57,6 +59,8 @@ fn translates_every_field() {
         Balancing::Maglev(HashKey::Header("x-user".parse().unwrap()))
     );
     assert!(found.is_http2);
+    let times = [found.slow_start, found.affinity_timeout];
+    assert_eq!(times.map(|it| it.unwrap().as_secs()), [30, 60]);
     assert_eq!(found.gateway_tls.as_ref().unwrap().uris.len(), 1);
     let outlier = found.outlier.as_ref().unwrap();
     assert_eq!(
