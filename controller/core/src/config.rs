@@ -57,6 +57,8 @@ pub struct Config {
     pub snapshot_every: u64,
     /// Log entries retained before the snapshot, for lagging followers.
     pub keep_log: u64,
+    /// The factor on Raft's heartbeat interval and election timeouts.
+    pub raft_multiplier: u32,
     /// Sustained rate limit for new xDS connections, so that handshakes cannot cause an election.
     pub accept_per_second: u32,
     /// Burst size of that rate limit.

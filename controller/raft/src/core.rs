@@ -10,9 +10,11 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{Notify, watch};
 
 use super::RaftError;
+use super::leadership::losses::LeadershipLosses;
 use super::leadership::progress::FollowerProgress;
 use super::recovery::divergence::DivergenceCheck;
 use super::settings::RaftSettings;
+use super::settings::Timing;
 use super::storage::log_store::LogStore;
 use super::storage::state_machine::StateMachine;
 use super::transport::network::Network;
@@ -65,6 +67,8 @@ pub struct RaftNode {
     /// Notified when a replication stream from the leader closes abruptly.
     pub(super) leader_stream_broken: Notify,
     pub(super) progress: Mutex<FollowerProgress>,
+    pub(super) losses: Mutex<LeadershipLosses>,
+    pub(super) timing: Timing,
 }
 
 impl Stores {
@@ -166,6 +170,8 @@ impl RaftNode {
             leader_contact: Mutex::new(Instant::now()),
             leader_stream_broken: Notify::new(),
             progress: Mutex::default(),
+            losses: Mutex::default(),
+            timing: settings.timing,
         })
     }
 

@@ -157,11 +157,12 @@ impl Raft {
             .build()
             .map_err(|e| RaftError::Io("start the Raft threads", e))?;
         let (proposals, queue) = mpsc::channel(QUEUE_CAPACITY);
+        let timing = settings.timing;
         let raft = Self(Arc::new(Inner {
             upgraded_at: watch::Sender::new(upgrade_marker::read(&directory, LEVEL)),
             settings,
             directory,
-            connections: PeerConnections::new(tls.client.clone(), runtime.handle().clone()),
+            connections: PeerConnections::new(tls.client.clone(), runtime.handle().clone(), timing),
             handle: runtime.handle().clone(),
             runtime: Mutex::new(Some(runtime)),
             stage,
@@ -268,7 +269,7 @@ impl Raft {
     }
 
     async fn wait_for_leader(&self, deadline: Instant) -> Result<NodeId, ConsensusError> {
-        let until = deadline.min(Instant::now() + LEADER_TIMEOUT);
+        let until = deadline.min(Instant::now() + self.0.settings.timing.scale(LEADER_TIMEOUT));
         let mut leadership = self.leadership();
         let elected = leadership.wait_for(|current| current.leader.is_some());
         let leader = match tokio::time::timeout_at(until, elected).await {

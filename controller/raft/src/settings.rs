@@ -44,12 +44,31 @@ impl std::fmt::Debug for OpenLog {
 }
 
 /// Raft timeouts.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
     pub heartbeat: Duration,
     pub election_min: Duration,
     /// The maximum election timeout, which is also the leader lease.
     pub election_max: Duration,
+    /// The factor by which these and the timeouts that depend on them exceed their defaults.
+    multiplier: u32,
+}
+
+impl Timing {
+    /// Returns these timeouts for controllers that are slower by `multiplier`.
+    pub fn multiplied(self, multiplier: u32) -> Self {
+        Self {
+            heartbeat: self.heartbeat * multiplier,
+            election_min: self.election_min * multiplier,
+            election_max: self.election_max * multiplier,
+            multiplier: self.multiplier * multiplier,
+        }
+    }
+
+    /// Scales a timeout that was chosen for the default timing.
+    pub(crate) fn scale(&self, timeout: Duration) -> Duration {
+        timeout * self.multiplier
+    }
 }
 
 impl Default for Timing {
@@ -59,6 +78,7 @@ impl Default for Timing {
             heartbeat: Duration::from_millis(100),
             election_min: Duration::from_millis(250),
             election_max: Duration::from_millis(450),
+            multiplier: 1,
         }
     }
 }

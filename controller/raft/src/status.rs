@@ -126,6 +126,11 @@ impl Raft {
         membership.nodes().map(describe).collect()
     }
 
+    /// Returns how often this controller has recently lost the leadership while it was running.
+    pub fn leadership_losses(&self) -> usize {
+        self.core().map_or(0, |core| core.losses.lock().count())
+    }
+
     pub(super) fn name_of(&self, node: NodeId) -> String {
         let state = self.0.state.borrow();
         match state.members().get(&node) {
@@ -172,7 +177,7 @@ impl Raft {
 
 /// Fails if this leader has lost contact with its quorum, since it may have been replaced.
 pub(super) fn require_quorum(core: &RaftNode) -> Result<(), ConsensusError> {
-    if time_since_contact(core) > RENEWAL_TIMEOUT {
+    if time_since_contact(core) > core.timing.scale(RENEWAL_TIMEOUT) {
         let text = "the leader cannot reach a quorum";
         return Err(ConsensusError::Unavailable(text.into()));
     }
@@ -187,7 +192,7 @@ pub(super) fn is_responsive(
     window: Duration,
 ) -> bool {
     let stalled = core.progress.lock().stalled_for(metrics, node);
-    stalled < STALL_TIMEOUT && acked_within(metrics, node, window)
+    stalled < core.timing.scale(STALL_TIMEOUT) && acked_within(metrics, node, window)
 }
 
 /// Returns whether `node` acknowledged this leader within `window`.

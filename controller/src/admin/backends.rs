@@ -45,6 +45,9 @@ pub(crate) trait ClusterBackend: Debug + Send + Sync + 'static {
     async fn status(&self) -> Result<(StatusResponse, Arc<State>), Status>;
     /// Returns the free space of the data directory, if it can be read.
     fn disk_space(&self) -> Option<DiskSpace>;
+
+    /// Returns how often this controller has recently lost the leadership while it was running.
+    fn leadership_losses(&self) -> u32;
     /// Returns the latest periodic digest of the state.
     fn state_digest(&self) -> Option<StateDigest>;
     /// Lists the members.

@@ -81,6 +81,10 @@ impl ClusterBackend for RaftClusterBackend {
         })
     }
 
+    fn leadership_losses(&self) -> u32 {
+        self.raft.leadership_losses().try_into().unwrap_or(u32::MAX)
+    }
+
     fn state_digest(&self) -> Option<StateDigest> {
         self.raft.state_digest().map(|digest| StateDigest {
             log_index: digest.entry,

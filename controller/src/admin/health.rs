@@ -49,6 +49,7 @@ impl HealthHandler {
             disk: self.cluster.disk_space(),
             key_error,
             digest: self.cluster.state_digest(),
+            leadership_losses: self.cluster.leadership_losses(),
         })
     }
 

@@ -75,6 +75,10 @@ impl ClusterBackend for StubBackend {
     async fn status(&self) -> Result<(StatusResponse, Arc<State>), Status> {
         Ok((StatusResponse::default(), Arc::default()))
     }
+    fn leadership_losses(&self) -> u32 {
+        0
+    }
+
     fn disk_space(&self) -> Option<DiskSpace> {
         None
     }

@@ -74,6 +74,7 @@ checks! {
     Mesh {
         ControllersRespond "controllers-answer" as "controllers-respond" "every listed controller responds"
         OneLeader "one-leader" "a quorum confirms one leader"
+        LeaderStable "leader-stable" "running leaders are not replaced again and again"
         OneCluster "one-cluster" "all listed controllers belong to one cluster"
         SameMesh "same-mesh" "the controllers' states are identical"
         ControllerClocks "clocks" "the controllers agree with this machine's clock"

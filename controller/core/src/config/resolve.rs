@@ -22,6 +22,8 @@ use controller_model::manifest::duration::parse_setting;
 const SNAPSHOT_EVERY: u64 = 10_000;
 /// Log entries retained before a snapshot, as in etcd.
 const KEEP_LOG: u64 = 5_000;
+/// A larger multiplier would make an election outlast a write's timeout.
+const MAX_RAFT_MULTIPLIER: u32 = 10;
 /// Default leaf lifetime. It lets workloads survive about nine hours without any controller.
 const LEAF_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// Below the minimum, renewals cause real load and certificates expire while a controller restarts.
@@ -81,6 +83,7 @@ fn read(mut file: FieldReader, host: &str) -> Option<Config> {
         |expect| naming::numbered_peers(name.as_deref()?, advertised.as_ref()?, &listen, expect);
     let bootstrap = read_bootstrap(&mut file, derive_peers);
     let (snapshot_every, keep_log) = read_snapshots(&mut file);
+    let raft_multiplier = read_count(&mut file, "raftMultiplier", 1, Some(MAX_RAFT_MULTIPLIER));
     let accept_per_second = read_count(&mut file, "acceptPerSecond", ACCEPT_PER_SECOND, None);
     let accept_burst = read_count(&mut file, "acceptBurst", ACCEPT_BURST, None);
     let move_streams_above = read_count(&mut file, "moveStreamsAbove", MOVE_STREAMS_ABOVE, None);
@@ -114,6 +117,7 @@ fn read(mut file: FieldReader, host: &str) -> Option<Config> {
         join_token_file: bootstrap.join_token_file,
         snapshot_every,
         keep_log,
+        raft_multiplier,
         accept_per_second,
         accept_burst,
         move_streams_above,

@@ -182,6 +182,7 @@ fn cross_field_constraints_are_validated() {
             "is 0; use 1 to 60, or omit it for the default of 10",
         ),
         ("bootstrapExpect: 1\nloadReportSeconds: 61", "use 1 to 60"),
+        ("bootstrapExpect: 1\nraftMultiplier: 11", "use 1 to 10"),
         ("bootstrapExpect: 1\nsnapshotEvery: 0", "must be 1 or more"),
         (
             "bootstrapExpect: 1\nkubernetes: {credentials: token}",

@@ -106,7 +106,8 @@ impl Raft {
             term: vote.term,
             leader: vote.node,
         };
-        match with_timeout(CONFIRM_TIMEOUT, link.client.confirm(request)).await {
+        let timeout = core.timing.scale(CONFIRM_TIMEOUT);
+        match with_timeout(timeout, link.client.confirm(request)).await {
             Ok(response) => Some(response),
             Err(status) => {
                 tracing::debug!(node, %status, "a peer did not confirm leadership");

@@ -24,7 +24,7 @@ impl Raft {
         member: Option<&str>,
     ) -> Result<String, MembershipError> {
         let to = member.map(|member| self.find_member(member)).transpose()?;
-        let deadline = Instant::now() + TRANSFER_TIMEOUT;
+        let deadline = Instant::now() + self.0.settings.timing.scale(TRANSFER_TIMEOUT);
         let old_leader = self.wait_for_leader(deadline).await?;
         if to == Some(old_leader) {
             return Ok(self.name_of(old_leader));
@@ -79,13 +79,14 @@ impl Raft {
             );
             return Err(MembershipError::Rejected(text));
         }
+        core.losses.lock().excuse(core.metrics().current_term);
         let result = core.engine.trigger().transfer_leader(to).await;
         result.map_err(|fatal| MembershipError::Rejected(fatal.to_string()))
     }
 }
 
 fn can_take_over(core: &RaftNode, metrics: &EngineMetrics, node: NodeId) -> bool {
-    is_responsive(core, metrics, node, MAX_TARGET_SILENCE)
+    is_responsive(core, metrics, node, core.timing.scale(MAX_TARGET_SILENCE))
 }
 
 /// Returns the responsive voter with the longest log, other than this one.

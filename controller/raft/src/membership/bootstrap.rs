@@ -225,7 +225,9 @@ impl Raft {
             }
             publish(&self.0.is_leader, latest.is_leader);
             publish(&self.0.is_catching_up, catching_up);
-            publish(&self.0.term, latest.is_leader.then_some(latest.term));
+            let term = latest.is_leader.then_some(latest.term);
+            core.losses.lock().observe(term, std::time::Instant::now());
+            publish(&self.0.term, term);
             publish(&self.0.leadership, latest);
             tokio::select! {
                 () = stopping.cancelled() => return,

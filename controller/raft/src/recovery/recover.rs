@@ -96,7 +96,8 @@ impl RecoverySource {
     /// Fails if another member responds: a quorum may still exist, and recovery would cause split
     /// brain.
     pub async fn ensure_no_live_peers(&self, tls: &PeerTls) -> Result<(), RaftError> {
-        let connections = PeerConnections::new(tls.client.clone(), Handle::current());
+        let connections =
+            PeerConnections::new(tls.client.clone(), Handle::current(), self.settings.timing);
         let responses =
             broadcast_hello(&self.settings, &self.directory, &connections, HELLO_TIMEOUT).await;
         let Some(other) = responses.iter().find(|response| response.initialized) else {

@@ -28,6 +28,7 @@ use super::addresses::AddressBook;
 use super::piggyback::piggyback_commits;
 use super::wire::{self, WireError};
 use crate::read_snapshot_chunks;
+use crate::settings::Timing;
 use crate::storage::state_machine::SnapshotData;
 use crate::types::{NodeId, Peer, Types, Vote};
 use controller_core::security::peer_ca::SERVER_NAME;
@@ -100,16 +101,18 @@ pub(crate) struct PeerConnections {
     connector: Connector,
     /// The runtime that drives the connections, whichever one requests them.
     runtime: Handle,
+    keepalive_timeout: Duration,
     addresses: Arc<Mutex<AddressBook>>,
     pub(crate) channels: Arc<Mutex<HashMap<(String, ChannelKind), Channel>>>,
 }
 
 impl PeerConnections {
-    pub(crate) fn new(tls: Arc<rustls::ClientConfig>, runtime: Handle) -> Self {
+    pub(crate) fn new(tls: Arc<rustls::ClientConfig>, runtime: Handle, timing: Timing) -> Self {
         let name = ServerName::try_from(SERVER_NAME).expect("the server name is a valid DNS name");
         Self {
             connector: Connector::new(tls, name),
             runtime,
+            keepalive_timeout: timing.scale(KEEPALIVE_TIMEOUT),
             addresses: Arc::default(),
             channels: Arc::default(),
         }
@@ -164,7 +167,7 @@ impl PeerConnections {
         let endpoint = endpoint
             .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+            .keep_alive_timeout(self.keepalive_timeout)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(stream_window)
             .initial_connection_window_size(WINDOW_SIZE);
@@ -331,7 +334,7 @@ impl RaftNetworkV2<Types> for PeerNetwork {
             let opening = client.append(messages);
             let opened = if self.kind == ChannelKind::Heartbeats {
                 // The next heartbeat waits for this one, and may have a new address to try.
-                with_timeout(KEEPALIVE_TIMEOUT, opening).await
+                with_timeout(self.network.connections.keepalive_timeout, opening).await
             } else {
                 opening.await.map(Response::into_inner)
             };

@@ -103,7 +103,7 @@ pub(in crate::app) fn settings(
         issuance_max_bytes: None,
         reserve: None,
         segment_bytes: RaftSettings::SEGMENT_BYTES,
-        timing: options.timing,
+        timing: options.timing.multiplied(config.raft_multiplier),
         clock: clock::system_millis,
         open_log: options.open_log,
         on_failure: OnFailure(Arc::new(exit_process)),

@@ -1,10 +1,14 @@
 //! Controllers that are down, lagging, or from different clusters.
 
+use std::time::Duration;
+
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
 use maille_tests::check::Checker;
 use maille_tests::cluster::{self, Cluster};
 use maille_tests::mesh::service;
+use maille_tests::wait;
+use rustix::process::{Pid, Signal, kill_process};
 use xds_api::maille::v1 as api;
 
 /// The lag, in log entries, above which `members-current` fails.
@@ -87,6 +91,40 @@ async fn dead_controllers_fail_the_right_checks_and_leave_no_false_ok() -> anyho
         "{none:#?}"
     );
     Ok(())
+}
+
+/// Freezes the leader until another leads, or for `limit`. Returns whether it was replaced.
+async fn freeze_leader(cluster: &mut Cluster, limit: Duration) -> anyhow::Result<bool> {
+    let leader = cluster.ready().await?;
+    let name = &cluster.controllers[leader].name;
+    let pid = Pid::from_raw(cluster.controllers[leader].pid()?.try_into()?).context("a PID")?;
+    kill_process(pid, Signal::STOP)?;
+    let replaced = wait::until("another controller leads", limit, async || {
+        let status = cluster.status((leader + 1) % 3).await?;
+        ensure!(!status.leader.is_empty() && status.leader != *name);
+        Ok(())
+    });
+    let is_replaced = replaced.await.is_ok();
+    kill_process(pid, Signal::CONT)?;
+    Ok(is_replaced)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn frequent_elections_are_reported_and_longer_timers_prevent_them() -> anyhow::Result<()> {
+    let mut starved = Cluster::bootstrap(3).await?;
+    for _ in 0..3 {
+        ensure!(freeze_leader(&mut starved, Duration::from_secs(30)).await?);
+    }
+    let check = Checker::for_hosts(&starved);
+    check.warns("leader-stable", &["raftMultiplier"]).await?;
+    drop(starved);
+
+    let mut patient = Cluster::bootstrap_with(3, |it| it["raftMultiplier"] = 10.into()).await?;
+    ensure!(!freeze_leader(&mut patient, Duration::from_millis(1_500)).await?);
+    Checker::for_hosts(&patient)
+        .passes("leader-stable")
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

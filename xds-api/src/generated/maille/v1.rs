@@ -4624,6 +4624,10 @@ pub struct HealthResponse {
     /// The latest periodic digest. Absent until the first one after a start.
     #[prost(message, optional, tag = "5")]
     pub digest: ::core::option::Option<StateDigest>,
+    /// How often this controller lost the leadership in the last ten minutes while it was running,
+    /// other than by a transfer.
+    #[prost(uint32, tag = "6")]
+    pub leadership_losses: u32,
 }
 impl ::prost::Name for HealthResponse {
     const NAME: &'static str = "HealthResponse";

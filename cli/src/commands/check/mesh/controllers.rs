@@ -10,6 +10,8 @@ use crate::printer::pluralize;
 const MAX_SKEW_MILLIS: i64 = 2_000;
 /// A disk gets a warning below this multiple of its reserve, while there is still time to act.
 const LOW_DISK_FACTOR: u64 = 2;
+/// The running leaders that may be replaced in ten minutes. One network fault can cost two.
+const MAX_LEADERSHIP_LOSSES: u64 = 2;
 
 pub(super) fn reachable(survey: &Survey) -> Finding {
     Finding::new(
@@ -28,6 +30,7 @@ pub(super) fn findings(survey: &Survey, gap: Option<&str>) -> Vec<Finding> {
     let controllers = &survey.controllers;
     vec![
         one_leader(survey),
+        leader_stable(controllers).unknown_if(gap),
         one_cluster(controllers).unknown_if(gap.filter(|_| !survey.errors.is_empty())),
         same_mesh(controllers).unknown_if(gap),
         clocks(controllers).unknown_if(gap),
@@ -66,6 +69,25 @@ fn one_leader(survey: &Survey) -> Finding {
              docs/guides/backup-and-restore.md"
         ),
     )
+}
+
+fn leader_stable(controllers: &[ControllerHealth]) -> Finding {
+    let losses = controllers
+        .iter()
+        .map(|it| u64::from(it.health.leadership_losses));
+    let losses: u64 = losses.sum();
+    let losers = names(controllers, |it| it.health.leadership_losses > 0).join(", ");
+    Finding::new(
+        CheckId::LeaderStable,
+        losses <= MAX_LEADERSHIP_LOSSES,
+        "no frequent elections".to_owned(),
+        format!(
+            "{losses} elections in ten minutes replaced a leader that was still running \
+             ({losers}), and writes wait during each; give the controllers more CPU, a faster disk \
+             or a better network, or raise their setting `raftMultiplier`, for example to 5"
+        ),
+    )
+    .or_warning()
 }
 
 fn one_cluster(controllers: &[ControllerHealth]) -> Finding {
