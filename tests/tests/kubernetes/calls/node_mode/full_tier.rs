@@ -36,6 +36,7 @@ async fn crash_and_uninstall(cluster: &mut Kubernetes) -> anyhow::Result<()> {
     cluster.apply_in(SHOP, objects).await?;
     check_started_in_mesh(&shop, 0).await?;
 
+    check_prompt_shutdown(&shop).await?;
     cluster.restart_runtime().await?;
     let shop = Shop { cluster };
     check_started_in_mesh(&shop, 1).await?;
@@ -199,6 +200,21 @@ async fn check_refusal_without_proxy(shop: &Shop<'_>) -> anyhow::Result<()> {
     let refused = refused.await;
     kill_process(daemon, Signal::CONT)?;
     refused
+}
+
+/// Signals all of the container's processes, as systemd does when the node shuts down.
+async fn check_prompt_shutdown(shop: &Shop<'_>) -> anyhow::Result<()> {
+    let find = |text| find_by_arguments(shop.cluster, text);
+    let processes = [find("maille-proxy node"), find("maille-proxy run")].concat();
+    ensure!(processes.len() > 3, "{processes:?}");
+    for process in &processes {
+        kill_process(*process, Signal::TERM).ok();
+    }
+    wait::until("the container's processes exit", TIMEOUT, async || {
+        let running = find("maille-proxy");
+        wait::ensure(!processes.iter().any(|it| running.contains(it)), "some run")
+    })
+    .await
 }
 
 async fn check_started_in_mesh(shop: &Shop<'_>, restarts: u64) -> anyhow::Result<()> {
