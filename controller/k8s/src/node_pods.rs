@@ -105,10 +105,10 @@ impl NodeApi {
     }
 
     /// Publishes why a pod is not enrolled.
-    pub async fn warn(&self, pod: &Pod, note: String) {
+    pub async fn warn(&self, pod: &Pod, reason: &str, note: String) {
         let event = Event {
             type_: EventType::Warning,
-            reason: "NotEnrolled".to_owned(),
+            reason: reason.to_owned(),
             note: Some(note),
             action: "Enrol".to_owned(),
             secondary: None,

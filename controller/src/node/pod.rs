@@ -7,8 +7,8 @@ use serde_json::{Map, Value, json};
 use tonic::Status;
 use tracing::warn;
 use xds_api::enrolment::{
-    CLOSE_ANNOTATION, ERROR_ANNOTATION, MODE_LABEL, PLAINTEXT_ANNOTATION, RULES_LOST_ANNOTATION,
-    STEP_LABEL,
+    CLOSE_ANNOTATION, ERROR_ANNOTATION, MODE_LABEL, OOM_KILL_ANNOTATION, PLAINTEXT_ANNOTATION,
+    RULES_LOST_ANNOTATION, STEP_LABEL,
 };
 use xds_api::maille::v1::{Enrolment, NodePod, NodePodStatus};
 
@@ -23,6 +23,11 @@ use controller_model::{Name, State};
 
 /// An event's note has at most 1,024 bytes.
 const MAX_ERROR_BYTES: usize = 1_000;
+/// The annotations that are warnings, each with the reason of its events.
+const EVENTS: [(&str, &str); 2] = [
+    (ERROR_ANNOTATION, "NotEnrolled"),
+    (OOM_KILL_ANNOTATION, "ProxyOOMKilled"),
+];
 
 /// What one pass of a session knows.
 #[derive(Clone, Copy)]
@@ -198,16 +203,11 @@ impl TrackedPod {
         if let Some(error) = &mut error {
             error.truncate(error.floor_char_boundary(MAX_ERROR_BYTES));
         }
-        let annotations = self.annotation_changes(&plan, [step, next], error.clone(), status);
+        let annotations = self.annotation_changes(&plan, [step, next], error, status);
         if next != self.label() || !annotations.is_empty() {
-            let error = error.filter(|_| annotations.contains_key(ERROR_ANNOTATION));
             let labels = json!({STEP_LABEL: next.map(Enrolment::label)});
-            self.patch(
-                json!({"labels": labels, "annotations": annotations}),
-                error,
-                pass,
-            )
-            .await;
+            self.patch(json!({"labels": labels, "annotations": annotations}), pass)
+                .await;
         }
     }
 
@@ -258,6 +258,12 @@ impl TrackedPod {
                     .map(|(name, value)| (name, value.filter(|_| is_meshed))),
             );
         }
+        if let Some(status) = status {
+            let mut kill = status.oom_kill.clone();
+            kill.truncate(kill.floor_char_boundary(MAX_ERROR_BYTES));
+            let is_reported = next.is_some() && !kill.is_empty();
+            wanted.push((OOM_KILL_ANNOTATION, is_reported.then_some(kill)));
+        }
         // A daemon that has just started has not counted yet.
         if let Some(status) = status.filter(|it| it.reached.is_some()) {
             let count = Some(status.plaintext_connections).filter(|count| *count > 0);
@@ -276,13 +282,17 @@ impl TrackedPod {
             .collect()
     }
 
-    async fn patch(&mut self, metadata: Value, new_error: Option<String>, pass: Pass<'_>) {
+    /// Patches the pod, and publishes an event for each new warning among the annotations.
+    async fn patch(&mut self, metadata: Value, pass: Pass<'_>) {
         let api = &pass.service.backends.api;
+        let annotations = metadata["annotations"].clone();
         match api.patch(&self.object, metadata).await {
             Ok(is_applied) => {
                 self.is_patched = true;
-                if let Some(error) = new_error.filter(|_| is_applied) {
-                    api.warn(&self.object, error).await;
+                for (name, reason) in EVENTS {
+                    if let Some(note) = annotations[name].as_str().filter(|_| is_applied) {
+                        api.warn(&self.object, reason, note.to_owned()).await;
+                    }
                 }
             }
             Err(error) => {

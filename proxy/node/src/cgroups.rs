@@ -45,6 +45,8 @@ impl Cgroups {
             fs::write(own.join("cgroup.procs"), pid.to_string()).ok();
         }
         fs::write(directory.join("cgroup.subtree_control"), "+memory +cpu")?;
+        // The kubelet sets this, so that a node without memory would kill all proxies with one.
+        fs::write(directory.join("memory.oom.group"), "0").ok();
         Ok(Self::V2(directory))
     }
 
@@ -78,6 +80,7 @@ impl Cgroups {
         let directories = self.of_pod(uid);
         directories.iter().try_for_each(fs::create_dir_all)?;
         if let (Some(memory), Some(cpu)) = (directories.first(), directories.last()) {
+            check_fits(memory, settings.memory_limit_bytes)?;
             fs::write(
                 memory.join(memory_file),
                 settings.memory_limit_bytes.to_string(),
@@ -88,6 +91,16 @@ impl Cgroups {
             }
         }
         Ok(directories)
+    }
+
+    /// Returns how many of a pod's proxies the kernel has killed for lack of memory.
+    pub(super) fn oom_kills(&self, uid: &str) -> u64 {
+        let file = match self {
+            Self::V1 { .. } => "memory.oom_control",
+            Self::V2(_) => "memory.events",
+        };
+        let memory = self.of_pod(uid).into_iter().next();
+        memory.map_or(0, |memory| read_counter(&memory.join(file), "oom_kill"))
     }
 
     /// Kills this container's proxies of a pod, including those that are draining.
@@ -119,6 +132,38 @@ impl Cgroups {
             fs::remove_dir(directory).ok();
         }
     }
+}
+
+/// Fails if a cgroup v2 would get a lower limit than its use, which kills its processes. With v1,
+/// the kernel refuses that.
+fn check_fits(directory: &Path, limit: u64) -> io::Result<()> {
+    let read = |file| {
+        fs::read_to_string(directory.join(file))
+            .ok()?
+            .trim()
+            .parse::<u64>()
+            .ok()
+    };
+    if read("memory.max").is_some_and(|current| current <= limit) {
+        return Ok(());
+    }
+    let Some(total) = read("memory.current") else {
+        return Ok(());
+    };
+    let stat = |key| read_counter(&directory.join("memory.stat"), key);
+    let used = total.saturating_sub(stat("active_file") + stat("inactive_file"));
+    if used > limit {
+        return Err(io::Error::other(format!("it uses {used} bytes")));
+    }
+    Ok(())
+}
+
+/// Reads a value from a file of keys and values. Returns 0 if there is none.
+fn read_counter(file: &Path, key: &str) -> u64 {
+    let text = fs::read_to_string(file).unwrap_or_default();
+    let mut pairs = text.lines().filter_map(|line| line.split_once(' '));
+    let found = pairs.find(|(name, _)| *name == key);
+    found.and_then(|(_, value)| value.parse().ok()).unwrap_or(0)
 }
 
 fn processes(directory: &Path) -> Vec<i32> {
@@ -176,6 +221,7 @@ mod tests {
     fn with_cgroup_v2_the_daemon_moves_beside_its_proxies() {
         let limits = [
             ("pod/cgroup.subtree_control", "+memory +cpu"),
+            ("pod/memory.oom.group", "0"),
             ("pod/daemon/cgroup.procs", "PID"),
             ("pod/proxy-a/memory.max", "4096"),
             ("pod/proxy-a/cpu.max", "50000"),
@@ -191,6 +237,33 @@ mod tests {
             &["cgroup.controllers", "pod/daemon/cgroup.procs"],
             &limits,
         );
+    }
+
+    #[test]
+    fn with_cgroup_v2_a_limit_below_the_use_is_refused_and_kills_are_counted() {
+        let container = tempfile::tempdir().unwrap();
+        let (cgroups, pod) = (
+            Cgroups::V2(container.path().into()),
+            container.path().join("proxy-a"),
+        );
+        let configure = |memory_limit_bytes| {
+            let settings = NodeProxySettings {
+                memory_limit_bytes,
+                ..NodeProxySettings::default()
+            };
+            cgroups.configure("a", &settings).is_ok()
+        };
+        assert!(configure(9_000));
+        assert_eq!(cgroups.oom_kills("a"), 0);
+        fs::write(pod.join("memory.current"), "8000\n").unwrap();
+        fs::write(pod.join("memory.stat"), "anon 4000\ninactive_file 3000\n").unwrap();
+        fs::write(
+            pod.join("memory.events"),
+            "oom 3\noom_kill 2\noom_group_kill 0\n",
+        )
+        .unwrap();
+        assert_eq!([4_999, 5_000].map(configure), [false, true]);
+        assert_eq!(cgroups.oom_kills("a"), 2);
     }
 
     #[test]

@@ -16,6 +16,7 @@ mod layout;
 mod rules;
 mod decision;
 mod launch;
+mod oom_kills;
 mod pod;
 mod stream;
 mod daemon;

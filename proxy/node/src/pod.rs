@@ -7,6 +7,7 @@ use super::decision::{
 };
 use super::launch::{self, StartingProxy};
 use super::layout::{self, DaemonId, PodDirectory, PodState, ProxyRecord};
+use super::oom_kills::OomKills;
 use super::process::ProcessId;
 use super::ruleset_version::RulesetVersion;
 use super::sandbox::{self, PodProcesses, Sandbox};
@@ -88,6 +89,7 @@ pub(super) struct PodTask {
     starting: Option<StartingProxy>,
     /// The proxy that this task has seen ready, and since when.
     running: Option<(ProcessId, Instant)>,
+    oom_kills: OomKills,
     status: NodePodStatus,
     backoff: Backoff,
 }
@@ -95,6 +97,7 @@ pub(super) struct PodTask {
 impl PodTask {
     pub(super) fn new(context: Arc<NodeContext>, uid: String) -> Self {
         Self {
+            oom_kills: OomKills::after(context.cgroups.oom_kills(&uid)),
             context,
             directory: PodDirectory::new(&uid),
             uid,
@@ -121,6 +124,7 @@ impl PodTask {
             let mut result = Ok(());
             if is_responsible {
                 result = self.reconcile(pod, &assignment.roots).await;
+                self.follow_oom_kills(pod);
             } else {
                 (self.starting, self.running, self.sandbox) = (None, None, None);
             }
@@ -145,6 +149,17 @@ impl PodTask {
             };
             previous.as_ref() != status
         });
+    }
+
+    fn follow_oom_kills(&mut self, pod: &NodePod) {
+        let count = self.context.cgroups.oom_kills(&self.uid);
+        let limit = pod.settings.as_ref().map_or(0, |it| it.memory_limit_bytes);
+        if let Some(kill) = self.oom_kills.observe(count, limit, jiff::Timestamp::now()) {
+            warn!("{kill}");
+        }
+        self.oom_kills
+            .report()
+            .clone_into(&mut self.status.oom_kill);
     }
 
     fn set_error(&mut self, error: String) {
@@ -179,16 +194,20 @@ impl PodTask {
             () = sleep(delay) => Ok(()),
             Ok(()) = assignments.changed() => Ok(()),
             Some(line) = report => self.on_report(line),
-            Some(()) = exit => match self.running.take() {
-                Some((_, since)) if since.elapsed() < STABLE_AFTER && self.is_current_proxy_gone() => {
-                    bail!("the proxy has exited; see the node daemon's log")
-                }
-                _ => {
-                    self.backoff.reset();
-                    Ok(())
-                }
-            },
+            Some(()) = exit => self.on_exit(),
         }
+    }
+
+    fn on_exit(&mut self) -> anyhow::Result<()> {
+        let lifetime = self.running.take().map(|(_, since)| since.elapsed());
+        if self.is_current_proxy_gone() {
+            if lifetime.is_some_and(|it| it < STABLE_AFTER) {
+                bail!("the proxy has exited; see the node daemon's log");
+            }
+            warn!("the proxy has exited unexpectedly; restarting it");
+        }
+        self.backoff.reset();
+        Ok(())
     }
 
     /// Returns false if the proxy that exited had been replaced, or told to leave.

@@ -14,6 +14,8 @@ pub const PLAINTEXT_ANNOTATION: &str = "maille.dev/plaintext-connections";
 pub const CLOSE_ANNOTATION: &str = "maille.dev/close-plaintext";
 /// The annotation with the time at which the daemon restored a pod's rules, if that was recent.
 pub const RULES_LOST_ANNOTATION: &str = "maille.dev/rules-lost-at";
+/// The annotation that describes a recent kill of a pod's proxy for lack of memory.
+pub const OOM_KILL_ANNOTATION: &str = "maille.dev/proxy-oom-kill";
 /// The annotation with the reason why a pod's enrolment does not proceed.
 pub const ERROR_ANNOTATION: &str = "maille.dev/enrolment-error";
 /// The init container that holds a new pod until it is enrolled.

@@ -111,6 +111,7 @@ checks! {
         PodsEnrolled "pods-enrolled" "the node daemon has meshed every pod of the node mode"
         EnrolmentComplete "enrolment-complete" "no enrolled pod has plaintext connections, or can restart outside the mesh"
         NodeRulesIntact "node-rules-intact" "no enrolled pod has recently lost its redirection rules"
+        NodeProxiesFit "node-proxies-fit" "no enrolled pod's proxy has recently run out of memory"
         SidecarsReady "sidecars-ready" "every sidecar is ready"
         SidecarsCurrent "sidecars-current" "every sidecar runs the current image"
         MeshPortOpen "mesh-port-open" "no NetworkPolicy blocks sidecars"

@@ -11451,6 +11451,10 @@ pub struct NodePodStatus {
     /// that was recent.
     #[prost(int64, optional, tag = "60")]
     pub rules_lost_at: ::core::option::Option<i64>,
+    /// Describes the last time that the kernel killed the proxy for lack of memory. Empty unless that
+    /// was recent.
+    #[prost(string, tag = "61")]
+    pub oom_kill: ::prost::alloc::string::String,
 }
 impl ::prost::Name for NodePodStatus {
     const NAME: &'static str = "NodePodStatus";

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 use xds_api::enrolment::{
-    DAEMON_NAME, ERROR_ANNOTATION, GATE_CONTAINER, MODE_LABEL, NODE_MODE, PLAINTEXT_ANNOTATION,
-    RULES_LOST_ANNOTATION,
+    DAEMON_NAME, ERROR_ANNOTATION, GATE_CONTAINER, MODE_LABEL, NODE_MODE, OOM_KILL_ANNOTATION,
+    PLAINTEXT_ANNOTATION, RULES_LOST_ANNOTATION,
 };
 use xds_api::maille::v1::{Enrolment, StatusRequest};
 
@@ -20,7 +20,7 @@ pub(super) async fn findings(
     settings: &Value,
     namespaces: &[Value],
     pods: &[Value],
-) -> [Finding; 3] {
+) -> [Finding; 4] {
     let is_relevant = |it: &&Value| pod::enrolment(it).is_some() || is_selected(it, namespaces);
     let pods: Vec<&Value> = pods.iter().filter(is_relevant).collect();
     let daemons = match settings["nodeDaemon"]["namespace"].as_str() {
@@ -36,6 +36,7 @@ pub(super) async fn findings(
         Finding::from_result(CheckId::PodsEnrolled, enrolled),
         incomplete(&pods),
         lost_rules(&pods, cluster).await,
+        oom_kills(&pods),
     ]
 }
 
@@ -122,6 +123,23 @@ async fn lost_rules(pods: &[&Value], cluster: Option<&Cluster>) -> Finding {
         Ok(status) => finding.or_warning_until_finalized(status.get_ref().feature_level),
         Err(_) => finding,
     }
+}
+
+fn oom_kills(pods: &[&Value]) -> Finding {
+    let reason = |it: &Value| {
+        Some(
+            it["metadata"]["annotations"][OOM_KILL_ANNOTATION]
+                .as_str()?
+                .to_owned(),
+        )
+    };
+    Finding::from_offenders(
+        CheckId::NodeProxiesFit,
+        &offenders(pods, reason),
+        "no proxy of the node mode has recently run out of memory",
+        "each kill closes the pod's connections",
+    )
+    .or_warning()
 }
 
 fn offenders(pods: &[&Value], reason: impl Fn(&Value) -> Option<String>) -> Vec<String> {

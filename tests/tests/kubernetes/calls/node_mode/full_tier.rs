@@ -28,6 +28,7 @@ async fn crash_and_uninstall(cluster: &mut Kubernetes) -> anyhow::Result<()> {
     check_probes(&shop).await?;
     check_foreign_certificate(&shop).await?;
     check_refusal_without_proxy(&shop).await?;
+    check_oom_kill(&shop).await?;
     let mut objects = caller("steady", "api.shop:80", 20.0, true);
     // Nothing listens on that port, so only a proxy accepts the connection.
     let script =
@@ -200,6 +201,32 @@ async fn check_refusal_without_proxy(shop: &Shop<'_>) -> anyhow::Result<()> {
     let refused = refused.await;
     kill_process(daemon, Signal::CONT)?;
     refused
+}
+
+async fn check_oom_kill(shop: &Shop<'_>) -> anyhow::Result<()> {
+    let (check, limit) = (shop.checker(), "config.maille.dev/proxy-memory-limit");
+    check.passes("pods-enrolled").await?;
+    let (victim, other) = (
+        find_proxy(shop.cluster, SHOP, "idle")?,
+        find_proxy(shop.cluster, SHOP, "db")?,
+    );
+    shop.kubectl(&format!("annotate pod idle {limit}=1Mi"))
+        .await?;
+    check
+        .fails("pods-enrolled", &["the memory limit is above its use"])
+        .await?;
+    // Its successor gets the limit.
+    kill_process(victim, Signal::KILL)?;
+    check
+        .warns("node-proxies-fit", &["shop/idle (", "limit of 1Mi"])
+        .await?;
+    let events = shop
+        .kubectl("get events --field-selector=reason=ProxyOOMKilled")
+        .await?;
+    ensure!(events.contains("pod/idle"), "{events}");
+    ensure!(find_proxy(shop.cluster, SHOP, "db")? == other);
+    shop.kubectl(&format!("annotate pod idle {limit}-")).await?;
+    check.passes("pods-enrolled").await.map(drop)
 }
 
 /// Signals all of the container's processes, as systemd does when the node shuts down.
