@@ -9,6 +9,7 @@ mod x509_v1;
 mod client;
 mod forward;
 mod proxy;
+pub(crate) mod claims;
 
 use crate::util::json::ValueExt;
 use futures_util::{AsyncBufReadExt, Stream};

@@ -13,6 +13,7 @@ use crate::args::install::{ControlPlaneValues, CrdArgs, Install, Uninstall, Upgr
 use crate::chart::{Chart, Manifest, ValueOverrides, overlay};
 use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
+use crate::kubernetes::claims::ControllerClaims;
 use crate::kubernetes::pod;
 use crate::printer::{Format, Printer, eprint, print_data, truncated_list};
 use crate::util::json::ValueExt;
@@ -80,7 +81,8 @@ pub(super) async fn upgrade(args: &Upgrade, target: &KubernetesArgs, printer: Pr
     let user_values = user_values.merge(&args.values)?;
     let manifests = manifests(&user_values, namespace, args.part)?;
     if let Some(deployed) = &deployed {
-        volumes::check(deployed, &manifests)?;
+        let claims = ControllerClaims::list(&kubernetes, namespace).await;
+        volumes::check(deployed, &claims, &manifests)?;
     }
     warn_about(&user_values, args.part)?;
     print(&manifests, printer)?;

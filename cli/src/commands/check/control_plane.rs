@@ -14,6 +14,7 @@ use super::{CheckId, Finding};
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
+use crate::kubernetes::claims::ControllerClaims;
 use crate::kubernetes::pod::{condition, container_statuses, is_ready};
 use crate::util::json::ValueExt;
 
@@ -53,6 +54,7 @@ pub(super) async fn findings(
             &set,
             &pods,
             &unready_nodes(kubernetes, &pods).await,
+            &ControllerClaims::list(kubernetes, namespace).await,
         )),
         Err(failure) => Err(failure),
     };
@@ -138,12 +140,18 @@ fn expected_webhooks(config_map: &Value) -> Vec<&'static str> {
     }
 }
 
-fn running(set: &Value, pods: &[Value], unready_nodes: &BTreeSet<String>) -> Finding {
+fn running(
+    set: &Value,
+    pods: &[Value],
+    unready_nodes: &BTreeSet<String>,
+    claims: &ControllerClaims,
+) -> Finding {
     let replicas = set["spec"]["replicas"].as_u64().unwrap_or(1);
     let ready = pods.iter().filter(|pod| is_ready(pod)).count() as u64;
+    let remedy = |pod: &str, message: &str| claims.remedy(pod, message, ready > replicas / 2);
     let waiting = pods
         .iter()
-        .filter_map(|pod| why_not_ready(pod, unready_nodes));
+        .filter_map(|pod| why_not_ready(pod, unready_nodes, remedy));
     let mut waiting: Vec<String> = waiting.collect();
     let rolled_out = is_rolled_out(set);
     if waiting.is_empty() {
@@ -174,8 +182,12 @@ fn is_rolled_out(set: &Value) -> bool {
     observed && status["currentRevision"] == status["updateRevision"]
 }
 
-/// Returns why a pod is not ready, or `None` if it is.
-fn why_not_ready(pod: &Value, unready_nodes: &BTreeSet<String>) -> Option<String> {
+/// Returns why a pod is not ready, or `None` if it is. `remedy` may explain the scheduler's message.
+fn why_not_ready(
+    pod: &Value,
+    unready_nodes: &BTreeSet<String>,
+    remedy: impl Fn(&str, &str) -> Option<String>,
+) -> Option<String> {
     if is_ready(pod) {
         return None;
     }
@@ -183,7 +195,7 @@ fn why_not_ready(pod: &Value, unready_nodes: &BTreeSet<String>) -> Option<String
     let node = pod["spec"]["nodeName"].text();
     if unready_nodes.contains(node) {
         return Some(format!(
-            "{name}: its node {node} is not ready; restore the node, or, if it is permanently lost, run `kubectl delete node {node}` to reschedule the pod"
+            "{name}: its node {node} is not ready; restore the node, or, if it is permanently lost, run `kubectl delete node {node}` to reschedule the pod, and then this check again"
         ));
     }
     let scheduled = condition(pod, "PodScheduled").filter(|item| item["status"] == "False");
@@ -194,7 +206,10 @@ fn why_not_ready(pod: &Value, unready_nodes: &BTreeSet<String>) -> Option<String
         let message = waiting["message"].text();
         (!is_normal).then(|| format!("{reason} {message}"))
     });
-    let unscheduled = || Some(scheduled?["message"].as_str()?.to_owned());
+    let unscheduled = || {
+        let message = scheduled?["message"].as_str()?;
+        Some(remedy(name, message).unwrap_or_else(|| message.to_owned()))
+    };
     let reason = blocked.or_else(unscheduled);
     let reason = reason.unwrap_or_else(|| "starting".to_owned());
     Some(format!("{name}: {}", reason.trim_end()))
@@ -333,7 +348,7 @@ mod tests {
         let check = |replicas: u64, pods: &[Value], passed: bool, words: &str| {
             let set = json!({"spec": {"replicas": replicas}});
             let lost = BTreeSet::from(["gone".to_owned()]);
-            let finding = running(&set, pods, &lost);
+            let finding = running(&set, pods, &lost, &ControllerClaims::default());
             assert_eq!(finding.passed(), passed);
             assert!(finding.detail.contains(words), "{}", finding.detail);
         };
@@ -389,7 +404,12 @@ mod tests {
             let status = json!({"observedGeneration": observed, "currentRevision": current, "updateRevision": "b"});
             let set =
                 json!({"metadata": {"generation": 2}, "spec": {"replicas": 1}, "status": status});
-            let finding = running(&set, std::slice::from_ref(&pod), &BTreeSet::new());
+            let finding = running(
+                &set,
+                std::slice::from_ref(&pod),
+                &BTreeSet::new(),
+                &ControllerClaims::default(),
+            );
             assert_eq!(finding.passed(), passed, "{finding:?}");
         };
         check(2, "b", true);

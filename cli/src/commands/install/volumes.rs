@@ -5,14 +5,19 @@ use serde_json::Value;
 
 use crate::chart::Manifest;
 use crate::failure::{Exit, Failure, Outcome};
+use crate::kubernetes::claims::ControllerClaims;
 
 /// Fails if the upgrade specifies other volumes than the deployed StatefulSet.
-pub(super) fn check(deployed: &Value, manifests: &[Manifest]) -> Outcome {
+pub(super) fn check(
+    deployed: &Value,
+    claims: &ControllerClaims,
+    manifests: &[Manifest],
+) -> Outcome {
     let desired = manifests.iter().find(|one| one.kind() == "StatefulSet");
-    desired.map_or(Ok(()), |desired| compare(deployed, &desired.object))
+    desired.map_or(Ok(()), |desired| compare(deployed, claims, &desired.object))
 }
 
-fn compare(deployed: &Value, desired: &Value) -> Outcome {
+fn compare(deployed: &Value, claims: &ControllerClaims, desired: &Value) -> Outcome {
     let (deployed, desired) = (
         VolumeClaim::from_stateful_set(deployed),
         VolumeClaim::from_stateful_set(desired),
@@ -24,6 +29,8 @@ fn compare(deployed: &Value, desired: &Value) -> Outcome {
     if key(&deployed) == key(&desired) {
         return Ok(());
     }
+    // Claims of an earlier installation say nothing about controllers with other storage.
+    let reset = deployed.as_ref().and_then(|_| claims.reset_commands());
     let describe = |volume: Option<VolumeClaim<'_>>| match volume {
         None => "no volume claim template".to_owned(),
         Some(VolumeClaim { size, class: None }) => size.to_owned(),
@@ -37,8 +44,11 @@ fn compare(deployed: &Value, desired: &Value) -> Outcome {
         describe(deployed),
         describe(desired)
     );
-    Err(Failure::new(Exit::Refused, message)
-        .hint("use --set to restore the previous `storage` values; to expand the volumes, see docs/reference/kubernetes-installation.md"))
+    let hint = match reset {
+        Some(reset) => format!("no claim has a volume yet, so run {reset}, and then this command again"),
+        None => "use --set to restore the previous `storage` values; to expand the volumes, see docs/reference/kubernetes-installation.md".to_owned(),
+    };
+    Err(Failure::new(Exit::Refused, message).hint(hint))
 }
 
 /// The volume of each controller.
@@ -91,6 +101,9 @@ mod tests {
             let all = Chart::control_plane().render(&json!({"storage": storage}), "x");
             let mut all = all.unwrap().into_iter().map(|one| one.object);
             all.find(|one| one["kind"] == "StatefulSet").unwrap()
+        };
+        let compare = |deployed: &Value, desired: &Value| {
+            compare(deployed, &ControllerClaims::default(), desired)
         };
         let deployed = set(json!({"size": "2Gi", "class": "fast"}));
         let same = set(json!({"size": "2048Mi", "class": "fast"}));

@@ -17,9 +17,7 @@ fn problems_of_an_installation_are_reported() -> anyhow::Result<()> {
         let in_namespace = |namespace: &str| check.with_args(&["--proxy", "-n", namespace]);
         create_while_no_webhook_runs(cluster).await?;
         cluster.load_product().await?;
-        let values = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true,replicas=1";
-        let manifests = cluster.maille(&["install", values]).await?;
-        cluster.apply(&manifests).await?;
+        install_without_a_storage_class(cluster, &check).await?;
         check.passes("webhooks-called").await?;
 
         in_namespace("early")
@@ -224,4 +222,32 @@ async fn rejected_pods(cluster: &Kubernetes, check: &Checker) -> anyhow::Result<
     check.fails("pods-admitted", &words).await?;
     kubectl(cluster, "-n guarded scale statefulset db --replicas=0").await?;
     check.passes("pods-admitted").await.map(drop)
+}
+
+/// Installs with the default storage, which cannot work here, and follows the advice.
+async fn install_without_a_storage_class(
+    cluster: &Kubernetes,
+    check: &Checker,
+) -> anyhow::Result<()> {
+    let values = "--set=image.tag=dev,image.pullPolicy=Never,replicas=1";
+    cluster
+        .apply(&cluster.maille(&["install", values]).await?)
+        .await?;
+    let advice = [
+        "-n maille-system delete statefulset maille-controller",
+        "-n maille-system delete pvc data-maille-controller-0",
+    ];
+    let words = ["no default StorageClass", advice[0], advice[1]];
+    check.fails("controllers-run", &words).await?;
+    let upgrade = ["upgrade", "--set=storage.memory=true"];
+    let refusal = cluster
+        .maille(&upgrade)
+        .await
+        .err()
+        .map(|it| it.to_string());
+    for command in advice {
+        ensure!(refusal.iter().any(|it| it.contains(command)), "{refusal:?}");
+        kubectl(cluster, command).await?;
+    }
+    cluster.apply(&cluster.maille(&upgrade).await?).await
 }

@@ -19,7 +19,7 @@ pub(super) fn reachable(survey: &Survey) -> Finding {
         survey.errors.is_empty(),
         format!("{0} of {0} reachable", survey.controllers.len()),
         format!(
-            "{}; start these controllers, or remove them from the endpoints file",
+            "{}; start these controllers; on hosts, remove any that are gone from the endpoints file",
             survey.errors.join("; ")
         ),
     )

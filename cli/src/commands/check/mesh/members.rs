@@ -63,8 +63,8 @@ fn reachable(members: &[api::Member]) -> Finding {
             pluralize(voters, "voter", "voters")
         ),
         format!(
-            "the leader cannot reach {}; start the controller, or remove it permanently with \
-             `maille members remove`",
+            "the leader cannot reach {}; start the controller; if it is permanently lost, follow \
+             the check `controllers-run` on Kubernetes, and use `maille members remove` on hosts",
             unreachable.join(", ")
         ),
     )
