@@ -13,7 +13,7 @@ mod sidecar;
 mod hot_restart;
 mod node_proxy;
 
-pub use hot_restart::GatewayStartup;
+pub use hot_restart::HostStartup;
 pub use join::JoinError;
 pub use ready::{NotReady, Registered, wait_until_ready};
 
@@ -22,7 +22,7 @@ use proxy_core::config::{Config, ProxyConfig, Redirection};
 use proxy_core::telemetry::logging;
 use proxy_core::telemetry::logging::LogLevel;
 use proxy_core::util::net;
-use proxy_core::util::net::FdStore;
+use proxy_core::util::net::TransparentSockets;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
 use std::net::SocketAddr;
@@ -35,9 +35,9 @@ const BLOCKING_THREAD_NAME: &str = "blocking";
 /// Blocking threads per workload. They never exit, so there are few. Further lookups queue.
 const BLOCKING_THREADS: usize = 16;
 
-/// Runs the sidecar for one or more workloads until shutdown or a fatal error. `fd_store` holds the
-/// sockets inherited from the previous sidecar.
-pub fn run_sidecar(configs: ProxyConfig, mut fd_store: FdStore) -> anyhow::Result<()> {
+/// Runs a sidecar for one or more workloads, or an ingress gateway, until shutdown or a fatal error.
+/// A gateway is a sidecar with public listeners and without an application.
+pub fn run_proxy(configs: ProxyConfig, startup: HostStartup) -> anyhow::Result<()> {
     let first = configs.workloads().first();
     let first = first.context("no workload is configured")?.clone();
     if first.node.is_some() {
@@ -47,31 +47,27 @@ pub fn run_sidecar(configs: ProxyConfig, mut fd_store: FdStore) -> anyhow::Resul
         });
     }
     let workloads = configs.workloads().len();
+    let mut transparent = TransparentSockets::default();
     if !first.client_address.preserve_ports.is_empty() {
         net::acquire_capability()?;
-    } else if first.pod.is_none() {
+    } else if first.pod.is_none() && first.gateway.is_none() {
         // TPROXY, which leaves the host's firewall in effect, needs a transparent mesh port.
         let addresses = first.listen.mesh.iter().map(|bind| bind.address);
-        fd_store.transparent = net::TransparentSockets::create(addresses, first.workers);
+        transparent = TransparentSockets::create(addresses, first.workers);
         net::drop_capability().context("cannot drop the capability CAP_NET_RAW")?;
     }
-    run(&first, workloads, async |log| {
-        sidecar::serve(configs, fd_store, log).await
-    })
-}
-
-/// Runs an ingress gateway, which is a sidecar with public listeners and without an application.
-pub fn run_gateway(config: Config, startup: GatewayStartup) -> anyhow::Result<()> {
-    if config.pod.is_none() {
-        return run(&config.clone(), 1, async |log| {
-            hot_restart::serve(config, startup, log).await
+    if first.pod.is_none() {
+        return run(&first, workloads, async |log| {
+            hot_restart::serve(&first, configs, startup, transparent, log).await
         });
     }
     ensure!(
         startup.take_over.is_none(),
-        "--take-over works only on hosts; replace a gateway's pod with a rollout"
+        "--take-over works only on hosts; replace a pod with a rollout"
     );
-    run_sidecar(ProxyConfig::Single(Box::new(config)), FdStore::default())
+    run(&first, workloads, async |log| {
+        sidecar::serve(configs, log).await
+    })
 }
 
 /// Runs the agent for an Envoy or a proxyless gRPC app until shutdown or a fatal error.

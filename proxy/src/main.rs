@@ -2,10 +2,9 @@
 //! gRPC applications.
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
-use maille_proxy::app::{self, GatewayStartup, Registered};
+use maille_proxy::app::{self, HostStartup, Registered};
 use proxy_core::config::{InvalidConfig, ProxyConfig};
 use proxy_core::util::handover::{self, Detached, StartupGuard, TakeOver};
-use proxy_core::util::net::FdStore;
 use std::fmt::{self, Display};
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -36,7 +35,22 @@ enum Command {
     ///
     /// On SIGTERM or SIGINT, the proxy drains its connections and exits. A second signal makes it
     /// exit immediately.
-    Run(ConfigArgs),
+    Run {
+        #[command(flatten)]
+        settings: ConfigArgs,
+        /// Replace the sidecar that runs with the same dataDir, without refusing a connection.
+        ///
+        /// This process takes over the listening sockets once it is ready. The other one serves its
+        /// open connections for up to an hour, and exits. If this process is not ready within 20
+        /// seconds, it exits with code 1 and the other one keeps serving.
+        #[arg(long)]
+        take_over: bool,
+        /// Return once the sidecar has taken over, and leave it running in the background.
+        ///
+        /// It keeps logging to this command's output, so redirect that to a file.
+        #[arg(long, requires = "take_over")]
+        background: bool,
+    },
     /// Run an ingress gateway.
     ///
     /// The proxy serves the listeners of the Gateway that gateway.name selects in the
@@ -136,19 +150,32 @@ impl fmt::Display for ConfigArgs {
 fn main() -> ExitCode {
     xds_api::runtime::nss::use_files_and_dns();
     match Arguments::parse().command {
-        Command::Run(settings) => {
-            // Do this first, so that clients do not wait on the sockets of a sidecar with an
-            // invalid config.
-            let fd_store = FdStore::from_env();
-            with_config(&settings, ProxyConfig::without_gateway, |config| {
-                exit_code(app::run_sidecar(config, fd_store))
-            })
+        Command::Run {
+            settings,
+            take_over,
+            background,
+        } => {
+            let take_over = take_over.then_some(TakeOver { pid: None });
+            run_proxy(
+                &settings,
+                ProxyConfig::without_gateway,
+                take_over,
+                background,
+            )
         }
         Command::Gateway {
             settings,
             take_over,
             background,
-        } => run_gateway(&settings, take_over.map(|pid| TakeOver { pid }), background),
+        } => {
+            let convert = |it: ProxyConfig| Ok(ProxyConfig::Single(it.into_gateway()?.into()));
+            run_proxy(
+                &settings,
+                convert,
+                take_over.map(|pid| TakeOver { pid }),
+                background,
+            )
+        }
         Command::Agent {
             settings,
             envoy_admin,
@@ -186,7 +213,12 @@ fn main() -> ExitCode {
     }
 }
 
-fn run_gateway(settings: &ConfigArgs, take_over: Option<TakeOver>, background: bool) -> ExitCode {
+fn run_proxy(
+    settings: &ConfigArgs,
+    convert: fn(ProxyConfig) -> Result<ProxyConfig, InvalidConfig>,
+    take_over: Option<TakeOver>,
+    background: bool,
+) -> ExitCode {
     let report = match background.then(handover::detach).transpose() {
         Ok(None) => None,
         Ok(Some(Detached::Daemon(report))) => Some(report),
@@ -196,13 +228,13 @@ fn run_gateway(settings: &ConfigArgs, take_over: Option<TakeOver>, background: b
             return report_error(anyhow::Error::new(error).context("cannot run in the background"));
         }
     };
-    let startup = GatewayStartup {
+    let startup = HostStartup {
         take_over,
         report,
         guard: StartupGuard::from_env(),
     };
-    with_config(settings, ProxyConfig::into_gateway, |config| {
-        exit_code(app::run_gateway(config, startup))
+    with_config(settings, convert, |config| {
+        exit_code(app::run_proxy(config, startup))
     })
 }
 

@@ -39,7 +39,7 @@ pub enum Health {
 }
 
 /// The health of each port, by port number.
-pub(crate) type PortHealth = BTreeMap<u16, Health>;
+pub type PortHealth = BTreeMap<u16, Health>;
 
 /// Starts each port's health check. Ports without one count as healthy. `addresses` holds the
 /// workload's addresses.

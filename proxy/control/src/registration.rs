@@ -7,5 +7,6 @@ mod advertise;
 #[cfg(test)]
 mod tests;
 
+pub use advertise::detect_address;
 pub(crate) use instance::build_instance;
 pub use lease::{Registration, RegistrationSettings, RegistrationState, start};

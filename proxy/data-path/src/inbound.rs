@@ -151,7 +151,7 @@ impl Inbound {
         Box::pin(async move {
             let (tasks, drain) = (self.shared.tasks.clone(), self.shared.drain.clone());
             let (inbound, draining) = (self.clone(), drain.started());
-            let accepting = accept_all(tasks, drain, listener, move |stream, client| {
+            let accepting = accept_all(tasks, drain, &listener, move |stream, client| {
                 inbound.clone().serve(stream, client)
             });
             tokio::select! {

@@ -83,7 +83,7 @@ impl Outbound {
         Box::pin(async move {
             let (tasks, drain) = (self.shared.tasks.clone(), self.shared.drain.clone());
             let outbound = self.clone();
-            accept_all(tasks, drain, listener, move |stream, _| {
+            accept_all(tasks, drain, &listener, move |stream, _| {
                 outbound.clone().serve(stream)
             })
             .await;

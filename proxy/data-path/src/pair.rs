@@ -265,7 +265,7 @@ impl ProxyPair {
         let (sender, ready) = oneshot::channel();
         client
             .tasks
-            .spawn(outbound.reconcile_listeners(false, sender));
+            .spawn(outbound.reconcile_listeners(Default::default(), 1, sender));
         ready.await.unwrap();
         Self {
             authority,

@@ -127,13 +127,13 @@ impl WorkerContext {
 pub(crate) async fn accept_all<F>(
     tasks: Tasks,
     drain: Drain,
-    listener: TcpListener,
+    listener: &TcpListener,
     serve: impl Fn(TcpStream, SocketAddr) -> F,
 ) where
     F: Future<Output = ()> + Send + 'static,
 {
     loop {
-        let (stream, client) = proxy_core::util::net::accept(&listener).await;
+        let (stream, client) = proxy_core::util::net::accept(listener).await;
         let work = drain.guard();
         // An async block would double the size of the connection's future.
         tasks.spawn(serve(stream, client).map(move |()| drop(work)));

@@ -11,7 +11,6 @@ use proxy_core::config::{AgentKind, Config, ProxyConfig};
 use proxy_core::telemetry::logging::LogLevel;
 use proxy_core::util::drain::Drain;
 use proxy_core::util::handover::Handover;
-use proxy_core::util::net::FdStore;
 use proxy_core::util::supervise::Readiness;
 use std::net::SocketAddr;
 use tokio::sync::watch;
@@ -42,7 +41,7 @@ pub(super) async fn serve(
     };
     let socket = socket.context("agent.socket")?;
     let loopback = settings.port.map(LoopbackListener::bind).transpose()?;
-    common.start_dns(&FdStore::default()).await?;
+    common.start_dns(&Drain::default())?;
     let awaiting = workload.clone().await_certificate(certificate);
     common.tasks.spawn(awaiting);
     let mesh = match settings.kind {

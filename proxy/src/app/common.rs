@@ -14,8 +14,8 @@ use proxy_core::util::dns_client::DnsUpstreams;
 use proxy_core::util::drain::{Drain, DrainRequest};
 use proxy_core::util::handover::Handover;
 use proxy_core::util::net;
-use proxy_core::util::net::FdStore;
 use proxy_core::util::supervise::{Readiness, TaskExits, Tasks, tasks};
+use proxy_data_path::shared::ProcessContext;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tracing::info;
@@ -66,8 +66,10 @@ impl Components {
                 (vec![workload], view)
             }
             ProxyConfig::Multiple(_, configs) => {
-                let start =
-                    |config| RunningWorkload::start_shared(Arc::new(config), &metrics, &tasks);
+                let start = |config| {
+                    let handover = handover.clone();
+                    RunningWorkload::start_shared(Arc::new(config), handover, &metrics, &tasks)
+                };
                 let started = configs.into_iter().map(start);
                 let workloads = started.collect::<anyhow::Result<Vec<_>>>()?;
                 let view = |workload: &RunningWorkload| (workload.node(), workload.admin_view());
@@ -137,20 +139,22 @@ impl Components {
     }
 
     /// Starts the DNS server for mesh names.
-    pub(super) async fn start_dns(&self, fd_store: &FdStore) -> anyhow::Result<()> {
+    pub(super) fn start_dns(&self, drain: &Drain) -> anyhow::Result<()> {
         let binds = &self.config.listen.dns;
         let resolvers = dns_upstreams(&self.config);
         let clients = self.workloads.iter().map(|workload| workload.xds.clone());
         dns::start(
             binds,
-            fd_store,
+            &self.handover,
             clients.collect(),
             resolvers,
             &self.config.virtual_ranges,
-            &self.metrics,
-            &self.tasks,
-        )
-        .await?;
+            ProcessContext {
+                metrics: self.metrics.clone(),
+                tasks: self.tasks.clone(),
+                drain: drain.clone(),
+            },
+        )?;
         net::notify_ready();
         Ok(())
     }

@@ -14,7 +14,6 @@ use proxy_core::util::dns_client::HostResolver;
 use proxy_core::util::drain::Drain;
 use proxy_core::util::handover::{Handover, PortScope};
 use proxy_core::util::log_throttle::LogThrottle;
-use proxy_core::util::net::FdStore;
 use proxy_core::util::supervise::{ReadinessGuard, Tasks};
 use proxy_data_path::auth::subscribe_to_authorizers;
 use proxy_data_path::balance::Affinities;
@@ -47,7 +46,6 @@ pub(super) struct DataPath {
     metrics: Metrics,
     access_log: AccessLog,
     tasks: Tasks,
-    fd_store: Arc<FdStore>,
     handover: Handover,
 }
 
@@ -124,11 +122,7 @@ struct WorkerListeners {
 
 impl DataPath {
     /// Creates the data path without opening any socket.
-    pub(super) fn new(
-        components: &Components,
-        multiple: bool,
-        fd_store: Arc<FdStore>,
-    ) -> anyhow::Result<Self> {
+    pub(super) fn new(components: &Components, multiple: bool) -> anyhow::Result<Self> {
         let workloads = match &components.workloads[..] {
             [state] if !multiple => ServedWorkloads::Single(Box::new(state.into())),
             states => {
@@ -147,7 +141,6 @@ impl DataPath {
             metrics: components.metrics.clone(),
             access_log: AccessLog::new(&components.metrics, &components.tasks, node_workload),
             tasks: components.tasks.clone(),
-            fd_store,
             handover: components.handover.clone(),
         })
     }
@@ -220,7 +213,8 @@ impl DataPath {
         mut pending: Vec<Arc<ReadinessGuard>>,
     ) -> anyhow::Result<()> {
         let listeners = self.bind()?;
-        let is_inherited = self.fd_store.is_active();
+        let handover = self.handover.clone();
+        let is_inherited = move || handover.is_stored();
         match &*self.workloads {
             ServedWorkloads::Single(workload) => {
                 let (inbound, outbound) = self.build_directions(workload, drain, None);
@@ -229,7 +223,7 @@ impl DataPath {
                 });
                 self.accept_all("outbound", listeners.outbound, |listener| {
                     let accepting = outbound.clone().run(listener);
-                    accept_until_handover(accepting, drain.clone(), is_inherited)
+                    accept_until_handover(accepting, drain.clone(), is_inherited.clone())
                 });
                 self.follow_upstreams(outbound, pending.pop());
                 if let Some(gateway) = &workload.gateway {
@@ -259,7 +253,7 @@ impl DataPath {
                 let outbound_demux = OutboundDemux::new(process, source.clone(), outbounds);
                 self.accept_all("outbound", listeners.outbound, |listener| {
                     let accepting = outbound_demux.clone().run(listener);
-                    accept_until_handover(accepting, drain.clone(), is_inherited)
+                    accept_until_handover(accepting, drain.clone(), is_inherited.clone())
                 });
             }
         }
@@ -327,9 +321,9 @@ impl DataPath {
     /// Maintains a workload's explicit listeners. Drops `pending` once the initial ones are open.
     fn follow_upstreams(&self, outbound: Arc<Outbound>, pending: Option<Arc<ReadinessGuard>>) {
         let (open, opened) = oneshot::channel();
-        let multiple = self.config.workers > 1;
+        let (handover, workers) = (self.handover.clone(), self.config.workers);
         self.tasks
-            .spawn(outbound.reconcile_listeners(multiple, open));
+            .spawn(outbound.reconcile_listeners(handover, workers, open));
         self.tasks.spawn(async move {
             // An error means that the drain started first, so readiness is irrelevant.
             opened.await.ok();
@@ -346,36 +340,17 @@ impl DataPath {
         run: impl Fn(TcpListener) -> F,
     ) {
         for listener in listeners {
-            let (accepting, handover) = (Box::pin(run(listener)), self.handover.clone());
-            self.tasks.spawn_vital_until_stopped(name, async move {
-                handover.while_active(accepting).await;
-                std::future::pending().await
-            });
+            self.handover
+                .spawn_while_active(&self.tasks, name, run(listener));
         }
     }
 
     fn bind(&self) -> anyhow::Result<WorkerListeners> {
-        let multiple = self.config.workers > 1;
-        let listen = &self.config.listen;
+        let (listen, workers) = (&self.config.listen, self.config.workers);
+        let open = |scope| move |address| self.handover.listen(address, workers, scope);
         Ok(WorkerListeners {
-            // Not saved for the next process: a drain closes it early, so that refused peers retry
-            // another endpoint immediately.
-            mesh: bind("listen.mesh", &listen.mesh, |address| {
-                if let Some(listener) = self.fd_store.transparent.listen(address, multiple) {
-                    return Ok(vec![listener?]);
-                }
-                self.handover
-                    .listen(address, self.config.workers, PortScope::Internal)
-            })?,
-            // Saved for the next process, because the workload has no alternative.
-            outbound: bind("listen.outbound", &listen.outbound, |address| {
-                if self.config.node.is_some() {
-                    return self
-                        .handover
-                        .listen(address, self.config.workers, PortScope::Internal);
-                }
-                Ok(vec![self.fd_store.listen(address, multiple)?])
-            })?,
+            mesh: bind("listen.mesh", &listen.mesh, open(PortScope::Internal))?,
+            outbound: bind("listen.outbound", &listen.outbound, open(PortScope::Public))?,
         })
     }
 
@@ -393,15 +368,19 @@ impl DataPath {
 async fn accept_until_handover(
     accepting: impl Future<Output = ()>,
     drain: Drain,
-    is_inherited: bool,
+    is_inherited: impl Fn() -> bool,
 ) {
     // The future owns the socket, so keep it alive even when it is not polled.
     let mut accepting = pin!(accepting);
     tokio::select! {
         biased;
-        () = drain.closing(), if is_inherited => std::future::pending::<()>().await,
-        () = accepting.as_mut() => {}
+        () = drain.closing() => {}
+        () = accepting.as_mut() => return,
     }
+    if is_inherited() {
+        std::future::pending::<()>().await;
+    }
+    accepting.await;
 }
 
 /// Builds the lookup that maps an outbound connection to its workload.
@@ -457,11 +436,9 @@ mod tests {
         let (sender, mut receiver) = mpsc::unbounded_channel();
         let accepting = async move { while sender.send(net::accept(&listener).await).is_ok() {} };
         let drain = Drain::default();
-        tokio::spawn(accept_until_handover(
-            accepting,
-            drain.clone(),
-            is_inherited,
-        ));
+        tokio::spawn(accept_until_handover(accepting, drain.clone(), move || {
+            is_inherited
+        }));
         let _early = TcpStream::connect(address).await.unwrap();
         let mut count = usize::from(receiver.recv().await.is_some());
         drain.drain(Duration::from_secs(5)).await;

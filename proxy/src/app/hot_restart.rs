@@ -1,13 +1,15 @@
-//! Runs a gateway on a host, which inherits the sockets of the previous process and passes them on.
+//! Runs a sidecar or a gateway on a host. It inherits the sockets of the previous process, and passes
+//! them on.
 
 use super::gateway::find_problem;
 use super::sidecar::{self, StartedProxy};
-use crate::xds::XdsHandle;
+use super::workload::RunningWorkload;
 use anyhow::{Context, bail};
+use futures_util::future::join_all;
 use proxy_core::config::{Config, ProxyConfig};
 use proxy_core::telemetry::logging::LogLevel;
 use proxy_core::util::handover::{Handover, Predecessor, StartupGuard, StartupReport, TakeOver};
-use proxy_core::util::net::{FdStore, ServiceManager};
+use proxy_core::util::net::{ServiceManager, TransparentSockets};
 use proxy_core::util::supervise::Readiness;
 use proxy_rules::snapshot::DestinationResolver;
 use std::time::Duration;
@@ -17,13 +19,15 @@ use tokio::time::{Instant, sleep, timeout};
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long clients may wait on an inherited port that this process cannot serve yet.
 const UNCLAIMED_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a successor may look up the controllers, to detect its address.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between checks of a successor's readiness.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How a gateway starts.
+/// How a proxy on a host starts.
 #[derive(Debug)]
-pub struct GatewayStartup {
-    /// `None` unless it replaces a running gateway.
+pub struct HostStartup {
+    /// `None` unless it replaces a running proxy.
     pub take_over: Option<TakeOver>,
     /// The command that waits for the takeover, if it runs in the background.
     pub report: Option<StartupReport>,
@@ -31,27 +35,37 @@ pub struct GatewayStartup {
     pub guard: StartupGuard,
 }
 
-/// Runs the gateway.
+/// Runs the proxy. `config` is that of its first workload.
 pub(super) async fn serve(
-    config: Config,
-    startup: GatewayStartup,
+    config: &Config,
+    configs: ProxyConfig,
+    startup: HostStartup,
+    transparent: TransparentSockets,
     log: LogLevel,
 ) -> anyhow::Result<()> {
-    let directory = config.data_directory.clone();
+    let directory = match &configs {
+        ProxyConfig::Single(config) => config.data_directory.clone(),
+        ProxyConfig::Multiple(parent, _) => parent.clone(),
+    };
     // This blocks, but no task runs yet.
     let connect = |it: TakeOver| it.connect(&directory, config.listen.admin);
     let mut predecessor = startup.take_over.map(connect).transpose()?.flatten();
     let handover = Handover::inherit(predecessor.as_mut());
-    let configs = ProxyConfig::Single(Box::new(config));
-    let mut proxy = sidecar::start(configs, FdStore::default(), handover.clone(), log).await?;
+    handover.use_transparent(transparent);
+    // A UDP socket in the store would keep a sidecar from moving its DNS port to another address.
+    let manager = config.gateway.is_none().then(|| handover.clear_store());
+    let mut proxy = sidecar::start(configs, handover.clone(), log)?;
     startup.guard.disarm();
-    let workload = proxy.components.workloads.first();
-    let xds = workload.context("no workload is configured")?.xds.clone();
     match predecessor {
-        Some(predecessor) => take_over(predecessor, &mut proxy, &xds).await?,
-        None => handover.activate(None),
+        Some(predecessor) => take_over(predecessor, &mut proxy).await?,
+        None => handover.activate(manager.flatten()),
     }
-    let (components, index) = (&proxy.components, move || xds.current().index);
+    let components = &proxy.components;
+    let workloads = components.workloads.clone();
+    let index = move || {
+        let indexes = workloads.iter().map(|it| it.xds.current().index);
+        indexes.max().unwrap_or_default()
+    };
     handover.serve_successors(&directory, index, &proxy.drain, &components.tasks);
     let readiness = components.readiness.clone();
     components.tasks.spawn(async move {
@@ -66,14 +80,11 @@ pub(super) async fn serve(
 }
 
 /// Waits until this process can serve all that `predecessor` does, and replaces it.
-async fn take_over(
-    predecessor: Predecessor,
-    proxy: &mut StartedProxy,
-    xds: &XdsHandle,
-) -> anyhow::Result<()> {
+async fn take_over(predecessor: Predecessor, proxy: &mut StartedProxy) -> anyhow::Result<()> {
     let components = &mut proxy.components;
+    let (readiness, workloads) = (&components.readiness, &components.workloads);
     let outcome = tokio::select! {
-        ready = wait_until_ready(&components.readiness, xds, predecessor.index) => ready,
+        ready = wait_until_ready(readiness, workloads, predecessor.index) => ready,
         signal = proxy.signals.next() => Err(anyhow::anyhow!("received {signal}")),
         exit = components.task_exits.next() => Err(exit.into()),
     };
@@ -84,7 +95,7 @@ async fn take_over(
     });
     if let Err(error) = outcome {
         components.tasks.stop().await;
-        return Err(error.context("cannot take over, so the running gateway keeps serving"));
+        return Err(error.context("cannot take over, so the running proxy keeps serving"));
     }
     components.handover.activate(manager);
     predecessor.replace();
@@ -94,19 +105,27 @@ async fn take_over(
 
 async fn wait_until_ready(
     readiness: &Readiness,
-    xds: &XdsHandle,
+    workloads: &[RunningWorkload],
     index: u64,
 ) -> anyhow::Result<()> {
     let deadline = Instant::now() + TAKEOVER_TIMEOUT;
+    // An application that listens only on that address would otherwise fail its health check.
+    let detected = join_all(workloads.iter().map(RunningWorkload::detect_address));
+    timeout(LOOKUP_TIMEOUT, detected).await.ok();
     loop {
         let mut missing = readiness.missing();
-        // The config from the disk may be older than the predecessor's.
-        if xds.current().index < index {
-            missing.push(format!("the config of mesh index {index}"));
-        }
-        if missing.is_empty() {
-            missing.extend(xds.status().borrow().gateway_waits_for.clone());
-            missing.extend(find_problem(xds).await);
+        for workload in workloads {
+            // The config from the disk may be older than the predecessor's.
+            if workload.xds.current().index < index {
+                missing.push(format!("the config of mesh index {index}"));
+            }
+            // Registering an unchecked port would take it from its clients.
+            let unchecked = workload.unchecked_ports().into_iter();
+            missing.extend(unchecked.map(|port| format!("the health check of port {port}")));
+            if missing.is_empty() && workload.config.gateway.is_some() {
+                missing.extend(workload.xds.status().borrow().gateway_waits_for.clone());
+                missing.extend(find_problem(&workload.xds).await);
+            }
         }
         if missing.is_empty() {
             return Ok(());
@@ -114,7 +133,7 @@ async fn wait_until_ready(
         if Instant::now() >= deadline {
             let missing = missing.join(", ");
             bail!(
-                "not ready after {TAKEOVER_TIMEOUT:?}; waiting for: {missing}; a change of the workload's name or of a port's address needs a restart instead"
+                "not ready after {TAKEOVER_TIMEOUT:?}; waiting for: {missing}; a new workload, or a change of a workload's name, service account, labels or named ports, or of a listener's address, needs a restart instead"
             );
         }
         sleep(POLL_INTERVAL).await;

@@ -6,7 +6,6 @@ use anyhow::Context;
 use proxy_core::config::{Config, ProxyConfig};
 use proxy_core::telemetry::logging::LogLevel;
 use proxy_core::util::handover::{Handover, TakeOver};
-use proxy_core::util::net::FdStore;
 use proxy_node::{FAILURE_PREFIX, READY_LINE};
 use proxy_rules::snapshot::DestinationResolver;
 use std::io;
@@ -31,7 +30,7 @@ async fn take_over_and_run(config: Config, log: LogLevel) -> anyhow::Result<()> 
     let mut predecessor = TakeOver { pid: None }.connect(&directory, config.listen.admin)?;
     let handover = Handover::inherit(predecessor.as_mut());
     let configs = ProxyConfig::Single(Box::new(config));
-    let mut proxy = sidecar::start(configs, FdStore::default(), handover.clone(), log).await?;
+    let mut proxy = sidecar::start(configs, handover.clone(), log)?;
     let components = &mut proxy.components;
     let workload = components.workloads.first();
     let xds = workload.context("no workload is configured")?.xds.clone();

@@ -17,6 +17,17 @@ use tracing::{info, warn};
 /// Timeout for the control plane to commit the withdrawal. After that, the lease is left to expire.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long the connections of a host's replaced sidecar may last, as with the node daemon.
+const RETIRE_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// How long that sidecar drains after a signal. systemd also sends one if the successor crashes, and
+/// starts the next process only after this one has exited.
+const RETIRED_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The application keeps running while its proxy is replaced, or leaves the mesh. A connection that
+/// closes just as it sends a request would fail that request.
+const IDLE_GRACE: Duration = Duration::from_secs(5);
+
 /// Interval between checks of whether the application still listens.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -103,16 +114,20 @@ impl RunningProxy {
     async fn retire(&self, mut signals: Signals) -> anyhow::Result<()> {
         info!("replaced by a successor; draining");
         self.registrations.iter().for_each(Registration::abandon);
-        let node = self.config.node.as_ref();
-        let limit = node.map_or(self.config.drain_timeout, |node| node.drain_timeout);
-        // The first signal asks for a drain, as it always does.
-        let second_signal = async {
+        self.drain.set_idle_grace(IDLE_GRACE);
+        // The limits without a signal, and after one.
+        let (limit, signalled_limit) = match (&self.config.node, &self.config.gateway) {
+            (Some(node), _) => (node.drain_timeout, node.drain_timeout),
+            (None, Some(_)) => (self.config.drain_timeout, self.config.drain_timeout),
+            (None, None) => (RETIRE_TIMEOUT, RETIRED_STOP_TIMEOUT),
+        };
+        let stopped = async {
             signals.next().await;
-            signals.next().await
+            timeout(signalled_limit, signals.next()).await
         };
         tokio::select! {
             () = self.drain_connections(limit) => {}
-            signal = second_signal => warn!(signal, "exiting immediately"),
+            signal = stopped => warn!(signal = signal.ok(), "exiting with connections still open"),
         }
         self.tasks.stop().await;
         info!("stopped");
@@ -123,6 +138,7 @@ impl RunningProxy {
     /// daemon kills a proxy that must stop sooner.
     async fn leave(&self) -> anyhow::Result<()> {
         info!("the pod is leaving the mesh; draining");
+        self.drain.set_idle_grace(IDLE_GRACE);
         self.handover.resign();
         self.drain_connections(Duration::MAX).await;
         self.tasks.stop().await;

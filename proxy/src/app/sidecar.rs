@@ -12,28 +12,18 @@ use proxy_core::config::ProxyConfig;
 use proxy_core::telemetry::logging::LogLevel;
 use proxy_core::util::drain::Drain;
 use proxy_core::util::handover::Handover;
-use proxy_core::util::net::FdStore;
 use proxy_core::util::supervise::{Readiness, ReadinessGuard};
 use proxy_rules::snapshot::DestinationResolver;
-use std::sync::Arc;
 use std::time::Duration;
 use xds_api::maille::v1::Mesh;
 
 /// The time allowed for a committed registration to reach the callers' proxies. The push takes
 /// some 20 ms at the 99th percentile; the rest is margin for a busy host.
 const PROPAGATION_DELAY: Duration = Duration::from_millis(500);
-/// The application of a node proxy keeps running during a drain. A connection that closes just as it
-/// sends a request would fail that request.
-const IDLE_GRACE: Duration = Duration::from_secs(5);
 
-/// Runs the sidecar.
-pub(super) async fn serve(
-    configs: ProxyConfig,
-    fd_store: FdStore,
-    log: LogLevel,
-) -> anyhow::Result<()> {
-    let proxy = start(configs, fd_store, Handover::default(), log).await?;
-    proxy.run().await
+/// Runs the sidecar or the gateway of a pod.
+pub(super) async fn serve(configs: ProxyConfig, log: LogLevel) -> anyhow::Result<()> {
+    start(configs, Handover::default(), log)?.run().await
 }
 
 /// A proxy that has started, but not yet registered its workloads.
@@ -45,9 +35,8 @@ pub(super) struct StartedProxy {
 }
 
 /// Starts all components of a sidecar or a gateway, except the registration.
-pub(super) async fn start(
+pub(super) fn start(
     configs: ProxyConfig,
-    fd_store: FdStore,
     handover: Handover,
     log: LogLevel,
 ) -> anyhow::Result<StartedProxy> {
@@ -65,7 +54,7 @@ pub(super) async fn start(
     let registration = components
         .registration
         .wait_for("the workload's registration");
-    let drain = Drain::with_idle_grace(components.config.node.as_ref().map(|_| IDLE_GRACE));
+    let drain = Drain::default();
     let mut listeners = Vec::new();
     for (workload, conditions) in components.workloads.iter().zip(conditions) {
         listeners.push(conditions.listeners);
@@ -77,14 +66,11 @@ pub(super) async fn start(
         workload.tasks.spawn(readiness_task);
         workload.start_reporting();
     }
-    let fd_store = Arc::new(fd_store);
-    DataPath::new(&components, multiple, fd_store.clone())?.start(&drain, listeners)?;
+    DataPath::new(&components, multiple)?.start(&drain, listeners)?;
     if let (Some(gateway), Some(workload)) = (gateway, components.workloads.first()) {
         workload.tasks.spawn(gateway.track(workload.xds.clone()));
     }
-    components.start_dns(&fd_store).await?;
-    // Close inherited sockets that this sidecar does not use.
-    drop(fd_store);
+    components.start_dns(&drain)?;
     Ok(StartedProxy {
         components,
         drain,

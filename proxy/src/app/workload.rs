@@ -6,7 +6,7 @@ use crate::servers::workload_api;
 use crate::xds::{self, XdsHandle};
 use anyhow::Context;
 use proxy_control::controllers::Controllers;
-use proxy_control::health;
+use proxy_control::health::{self, Health, PortHealth};
 use proxy_control::host_rules;
 use proxy_control::identity;
 use proxy_control::identity::{Identity, JoinMethod};
@@ -23,7 +23,7 @@ use proxy_rules::jwt::KeyRefreshQueue;
 use proxy_rules::snapshot::{DestinationResolver, Snapshot};
 use proxy_wire::tls::ClientKeys;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 use tracing::info;
 use xds_api::maille::v1::Mesh;
@@ -38,6 +38,8 @@ pub(super) struct RunningWorkload {
     pub(super) xds: XdsHandle,
     /// The workload's advertised addresses: as configured, or else as registration detects them.
     pub(super) addresses: watch::Sender<Vec<IpAddr>>,
+    /// Set once the health checks have started.
+    health: Arc<OnceLock<watch::Receiver<PortHealth>>>,
     /// Labelled with the workload's name if there are several workloads.
     pub(super) metrics: Metrics,
     pub(super) traffic: TrafficMonitor,
@@ -62,6 +64,7 @@ impl RunningWorkload {
     /// Starts one of several workloads.
     pub(super) fn start_shared(
         config: Arc<Config>,
+        handover: Handover,
         metrics: &Metrics,
         tasks: &Tasks,
     ) -> anyhow::Result<Self> {
@@ -70,14 +73,7 @@ impl RunningWorkload {
             .with_context(|| format!("dataDir of {node}"))?;
         let (joining, controllers) = join_shared(&config).with_context(|| node.clone())?;
         let (metrics, tasks) = (metrics.for_workload(&node), tasks.for_workload(&node));
-        Self::start_joining(
-            config,
-            joining,
-            controllers,
-            Handover::default(),
-            &metrics,
-            &tasks,
-        )
+        Self::start_joining(config, joining, controllers, handover, &metrics, &tasks)
     }
 
     fn start_joining(
@@ -106,6 +102,7 @@ impl RunningWorkload {
             workload: xds_workload(&config),
             digest: workload_digest(&config),
             directory: config.data_directory.clone(),
+            handover: handover.clone(),
             gateway: config.gateway.as_ref().map(|it| it.name.to_string()),
             key_backup: config.gateway.as_ref().map_or_else(Default::default, |it| {
                 xds::KeyBackup::open(handover.clone(), &config.data_directory, it.key_storage)
@@ -118,6 +115,7 @@ impl RunningWorkload {
         metrics.observe_activity(move || observed.activity());
         let workload = Self {
             addresses: watch::Sender::new(config.workload.addresses.clone()),
+            health: Arc::default(),
             config,
             controllers,
             identity,
@@ -147,7 +145,8 @@ impl RunningWorkload {
             proxy: self.identity.credentials(),
             snapshots: self.xds.snapshots().clone(),
         };
-        workload_api::start(config, self.config.pod.is_some(), sources, &self.tasks)
+        let is_pod = self.config.pod.is_some();
+        workload_api::start(config, is_pod, sources, &self.handover, &self.tasks)
             .context("workloadApi.socket")
     }
 
@@ -228,14 +227,34 @@ impl RunningWorkload {
         keys
     }
 
-    /// Starts health checks and registration. Returns `None` for a pod, whose address, readiness
-    /// and termination the control plane learns from Kubernetes.
+    /// Returns the health of the ports. The first call starts their checks.
+    fn health(&self) -> &watch::Receiver<PortHealth> {
+        let ports = &self.config.workload.ports;
+        let start = || health::start(ports, &self.addresses, &self.tasks);
+        self.health.get_or_init(start)
+    }
+
+    /// Detects the workload's address before the registration does, unless it is configured.
+    pub(super) async fn detect_address(&self) {
+        if self.config.workload.addresses.is_empty() {
+            registration::detect_address(&self.controllers, &self.addresses).await;
+        }
+    }
+
+    /// Returns the ports whose health check has no result yet.
+    pub(super) fn unchecked_ports(&self) -> Vec<u16> {
+        let health = self.health().borrow();
+        let unchecked = health.iter().filter(|(_, it)| **it == Health::Unknown);
+        unchecked.map(|(port, _)| *port).collect()
+    }
+
+    /// Starts the registration. Returns `None` for a pod, whose address, readiness and termination
+    /// the control plane learns from Kubernetes.
     pub(super) fn register(&self, mesh: Mesh) -> Option<Registration> {
         if self.config.pod.is_some() {
             return None;
         }
-        let workload = &self.config.workload;
-        let mut health = health::start(&workload.ports, &self.addresses, &self.tasks);
+        let mut health = self.health().clone();
         if mesh == Mesh::Envoy {
             let listeners = self.config.listen.mesh.iter();
             let addresses = listeners.map(|bind| bind.address).collect();

@@ -70,6 +70,24 @@ impl LocalSocket {
         Self::bind_with_mode(path, Mode::from_raw_mode(0o666))
     }
 
+    /// Like `bind_public`, but beside a path on which the previous process may still listen.
+    pub(super) fn bind_public_beside(path: &Path) -> Result<Self, SocketError> {
+        match remove_stale(path) {
+            Ok(()) | Err(SocketError::AlreadyListening { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        let mut beside = path.as_os_str().to_owned();
+        beside.push("~");
+        Self::bind_public(beside.as_ref())
+    }
+
+    /// Replaces the socket at `path` in one step, so that no client is refused.
+    pub(super) fn move_to(&mut self, path: PathBuf) -> Result<(), SocketError> {
+        fs::rename(&self.path, &path).map_err(io_error("replace", &path))?;
+        self.path = path;
+        Ok(())
+    }
+
     fn bind_with_mode(path: &Path, mode: Mode) -> Result<Self, SocketError> {
         remove_stale(path)?;
         let address = SockAddr::unix(path).map_err(io_error("build the address of", path))?;

@@ -11,6 +11,7 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use proxy_core::config::{UidSet, WorkloadApiConfig};
+use proxy_core::util::handover::Handover;
 use proxy_core::util::net::is_trusted_uid;
 use proxy_core::util::supervise::Tasks;
 use std::convert::Infallible;
@@ -37,13 +38,31 @@ pub(crate) fn start(
     config: &WorkloadApiConfig,
     is_pod: bool,
     sources: IdentitySources,
+    handover: &Handover,
     tasks: &Tasks,
 ) -> Result<(), SocketError> {
-    let socket = LocalSocket::bind_public(&config.socket)?;
-    info!(path = %socket.path().display(), "serving the SPIFFE Workload API");
+    let path = config.socket.clone();
+    let mut socket = if handover.is_standby() {
+        LocalSocket::bind_public_beside(&path)?
+    } else {
+        LocalSocket::bind_public(&path)?
+    };
+    info!(path = %path.display(), "serving the SPIFFE Workload API");
     let users = Some(config.users.clone()).filter(|users| !(is_pod && users.is_empty()));
-    let serving = serve(socket, users, sources, tasks.clone());
-    tasks.spawn_vital_until_stopped("workload API", serving);
+    let (handover, spawner) = (handover.clone(), tasks.clone());
+    tasks.spawn_vital_until_stopped("workload API", async move {
+        handover.activated().await;
+        if socket.path() != path
+            && let Err(error) = socket.move_to(path)
+        {
+            let error = &error as &dyn std::error::Error;
+            warn!(
+                error,
+                "cannot take over the Workload API; restart the proxy"
+            );
+        }
+        serve(socket, users, sources, spawner).await;
+    });
     Ok(())
 }
 

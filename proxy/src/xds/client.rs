@@ -12,6 +12,7 @@ use proxy_control::controllers::{Controllers, connect};
 use proxy_control::identity::{Credentials, Identity, now};
 use proxy_core::config::HostPort;
 use proxy_core::telemetry::logging::describe;
+use proxy_core::util::handover::Handover;
 use proxy_core::util::log_throttle::LogThrottle;
 use proxy_core::util::supervise::Tasks;
 use proxy_rules::snapshot::{DestinationResolver, InboundStatus, Snapshot};
@@ -61,6 +62,8 @@ pub(crate) struct XdsSettings {
     pub digest: Option<WorkloadDigest>,
     /// The directory for the last good config. Must exist.
     pub directory: PathBuf,
+    /// Tells when that directory belongs to a successor.
+    pub handover: Handover,
     /// The name of the Gateway to serve, in the workload's namespace.
     pub gateway: Option<String>,
     /// The source of the previous process's private keys, and the receiver of fetched ones.
@@ -168,7 +171,7 @@ async fn run_client(
     let mut task = ClientTask {
         state,
         credentials: identity.credentials(),
-        persister: Persister::new(disk, settings.digest),
+        persister: Persister::new(disk, settings.digest, settings.handover.clone()),
         settings,
         xds,
         paused_until: None,

@@ -4,6 +4,7 @@ use super::disk::{CacheOwner, ConfigCache};
 use super::state::XdsState;
 use proxy_control::identity::Credentials;
 use proxy_core::util::files::FileError;
+use proxy_core::util::handover::Handover;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -23,6 +24,7 @@ pub(super) const POLICY_SAVE_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) struct Persister {
     cache: ConfigCache,
     digest: Option<WorkloadDigest>,
+    handover: Handover,
     /// When the next write is due. `None` if nothing has changed.
     at: Option<Instant>,
     /// The write in progress. It may take seconds, and must not block anything else.
@@ -34,10 +36,15 @@ pub(super) struct Persister {
 }
 
 impl Persister {
-    pub(super) fn new(cache: ConfigCache, digest: Option<WorkloadDigest>) -> Self {
+    pub(super) fn new(
+        cache: ConfigCache,
+        digest: Option<WorkloadDigest>,
+        handover: Handover,
+    ) -> Self {
         Self {
             cache,
             digest,
+            handover,
             at: None,
             task: None,
             has_new_policies: false,
@@ -70,8 +77,9 @@ impl Persister {
 
     /// Starts a write if one is scheduled.
     pub(super) fn begin(&mut self, state: &XdsState, credentials: Option<&Credentials>) {
+        // A successor stores its own config, which has the destinations that are in use.
+        let due = self.at.take().filter(|_| !self.handover.is_replaced());
         // If the certificate or the config is still missing, its arrival schedules another write.
-        let due = self.at.take();
         let (Some(_), Some(credentials), Some(version)) = (due, credentials, state.version())
         else {
             return;

@@ -1,5 +1,5 @@
-//! Replaces the process of a gateway on a host, as `docs/reference/gateway.md` describes for hosts
-//! without systemd.
+//! Replaces the process of a gateway or a sidecar, as `docs/reference/gateway.md` describes for
+//! hosts without systemd.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -41,12 +41,11 @@ impl Sidecar {
     /// previous one stays in `self.process`.
     pub async fn take_over(&mut self, binary: &Path, config: &Path) -> anyhow::Result<Process> {
         let pid = self.pid()?;
-        let arguments: [OsString; 4] = [
-            "gateway".into(),
-            "--config".into(),
-            config.into(),
-            format!("--take-over={pid}").into(),
-        ];
+        let (role, flag) = match self.plan.gateway {
+            Some(_) => ("gateway", format!("--take-over={pid}")),
+            None => ("run", "--take-over".to_owned()),
+        };
+        let arguments: [OsString; 4] = [role.into(), "--config".into(), config.into(), flag.into()];
         let name = format!("proxy-{}-after-{pid}", self.plan.name);
         let mut successor = Process::start(&name, &self.directory()?, binary, &arguments)?;
         let earlier = successor.log().len();

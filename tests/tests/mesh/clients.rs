@@ -7,3 +7,4 @@ pub(crate) mod rollouts;
 pub(crate) mod xds_conformance;
 pub(crate) mod proxy_status;
 pub(crate) mod csds;
+mod takeover;

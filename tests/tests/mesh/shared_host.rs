@@ -160,6 +160,17 @@ impl Host {
         Ok(())
     }
 
+    /// Starts a successor, and waits until the running process has exited.
+    async fn reload(&mut self) -> anyhow::Result<()> {
+        let config = format!("--config={}", self.config_path().display());
+        let arguments = ["run", &config, "--take-over"];
+        let next = Process::start("next", &self.home, &Binaries::get().proxy(), &arguments)?;
+        let mut previous = self.process.replace(next).context("no sidecar runs")?;
+        let status = previous.wait_exit(TIMEOUT).await?;
+        ensure!(status.success(), "{status}\n{}", previous.tail());
+        Ok(())
+    }
+
     /// Waits until `/ready` responds with `status` and `text`.
     async fn wait_for_readiness(&mut self, status: u16, text: &str) -> anyhow::Result<()> {
         let process = self
@@ -329,6 +340,7 @@ impl Fixture {
 fn workloads_on_one_host_are_separate_mesh_members() {
     run_in_netns(async {
         let mut fixture = Fixture::new().await?;
+        fixture.host.reload().await?;
         fixture.check_inbound().await?;
         fixture.check_outbound().await?;
         let host = &fixture.host;

@@ -297,6 +297,7 @@ async fn only_stopping_the_sidecar_removes_the_redirection() {
         || machine.run("grep -c 'IPv4: redirection removed' /mnt/maille-init.log || true");
     for event in [
         "systemctl restart maille-proxy",
+        "systemctl reload maille-proxy",
         "systemctl restart maille-init",
         "dpkg --install /mnt/maille-proxy_*.deb",
     ] {
@@ -328,6 +329,9 @@ async fn connections_wait_while_systemd_restarts_the_sidecar() {
         "systemctl restart maille-proxy",
         // An upgrade.
         "dpkg --install /mnt/maille-proxy_*.deb",
+        // The main process is now one that a reload has started.
+        "systemctl restart maille-proxy",
+        "systemctl reload maille-proxy",
         "systemctl kill --signal=KILL maille-proxy",
     ] {
         let before = machine.run(pid).trim().to_owned();

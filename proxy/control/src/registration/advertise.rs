@@ -1,13 +1,24 @@
 //! Detects the address to advertise if none is configured: the host's source address towards a
 //! controller.
 
-use crate::controllers::system_lookup;
+use crate::controllers::{Controllers, system_lookup};
 use proxy_core::config::HostPort;
 use proxy_core::util::net;
 use std::iter;
 use std::net::IpAddr;
 use tokio::sync::watch;
 use tracing::warn;
+
+/// Sets the workload's address without connecting to a controller.
+pub async fn detect_address(controllers: &Controllers, addresses: &watch::Sender<Vec<IpAddr>>) {
+    let controllers = controllers.shuffled().await;
+    let source = |address| net::source_address(address).ok();
+    if let [first, others @ ..] = &controllers[..]
+        && let Some(controller) = routable_controller(first, others, source).await
+    {
+        update_address(addresses, controller);
+    }
+}
 
 /// Sets the workload's address to the source address for `controller`. Returns whether it changed.
 pub(super) fn update_address(addresses: &watch::Sender<Vec<IpAddr>>, controller: IpAddr) -> bool {

@@ -1,7 +1,7 @@
 //! Graceful draining. Each in-flight task holds a `DrainGuard`. A drain signals them all and waits
 //! until they are dropped.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -19,7 +19,7 @@ pub struct Drain {
     /// Cancelled when only late work remains.
     closing: CancellationToken,
     announced: CancellationToken,
-    idle_grace: Option<Duration>,
+    idle_grace: Arc<OnceLock<Duration>>,
 }
 
 /// A guard that delays the drain while work is in flight. Cheap to clone; every clone counts.
@@ -29,17 +29,14 @@ pub struct DrainGuard {
 }
 
 impl Drain {
-    /// Creates a drain in which an idle HTTP/1 connection waits this long for a last request.
-    pub fn with_idle_grace(idle_grace: Option<Duration>) -> Self {
-        Self {
-            idle_grace,
-            ..Self::default()
-        }
+    /// Makes an idle HTTP/1 connection wait this long for a last request before it closes.
+    pub fn set_idle_grace(&self, grace: Duration) {
+        self.idle_grace.get_or_init(|| grace);
     }
 
     /// Returns that time, if there is one.
     pub fn idle_grace(&self) -> Option<Duration> {
-        self.idle_grace
+        self.idle_grace.get().copied()
     }
 
     /// Records that the drain will start once the peers know of it.

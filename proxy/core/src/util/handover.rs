@@ -1,7 +1,7 @@
-//! Hot restart of a gateway on a host, or of the node daemon's proxies: passes the listening sockets
-//! and private keys to the next process, so that no connection is refused.
+//! Hot restart of a proxy on a host, or of the node daemon's proxies: passes the listening sockets
+//! and a gateway's private keys to the next process, so that no connection is refused.
 //!
-//! There are two ways. In a takeover, the successor gets them from the running gateway
+//! There are two ways. In a takeover, the successor gets them from the running proxy
 //! (`successors`, `predecessor`) and stands by until it is ready. Then the predecessor stops
 //! accepting, and drains. In a restart, systemd's file descriptor store holds them between two
 //! processes.
@@ -14,16 +14,19 @@ mod keys;
 mod sockets;
 mod predecessor;
 mod successors;
+#[cfg(test)]
+mod tests;
 
 pub use background::{Detached, StartupReport, detach};
 pub use predecessor::{Predecessor, TakeOver, TakeOverError};
 pub use sockets::PortScope;
 
 use crate::util::net;
-use crate::util::net::ServiceManager;
+use crate::util::net::{ServiceManager, TransparentSockets};
+use crate::util::supervise::Tasks;
 use keys::KeyFile;
 use parking_lot::Mutex;
-use socket2::Socket;
+use socket2::{Socket, Type};
 use sockets::SocketTable;
 use std::fs::File;
 use std::io;
@@ -31,11 +34,11 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
 use tracing::warn;
 
-/// The name of the socket in `dataDir` on which a gateway waits for successors.
+/// The name of the socket in `dataDir` on which a proxy waits for successors.
 const SOCKET_NAME: &str = "handover.sock";
 
 /// The bytes of the takeover protocol. Different releases speak it to each other.
@@ -60,8 +63,8 @@ enum Phase {
     Replaced,
 }
 
-/// The state that passes from one gateway process to the next. Cheap to clone. The default, for
-/// sidecars and pods, inherits and passes on nothing.
+/// The state that passes from one process to the next. Cheap to clone. The default, for agents and
+/// pods, inherits and passes on nothing.
 #[derive(Debug, Clone, Default)]
 pub struct Handover(Option<Arc<HandoverState>>);
 
@@ -79,14 +82,17 @@ struct HandoverState {
 impl Handover {
     /// Adopts the descriptors from systemd's store, or else from `predecessor`.
     pub fn inherit(predecessor: Option<&mut Predecessor>) -> Self {
-        let (phase, descriptors, store) = match predecessor {
-            Some(predecessor) => (Phase::Standby, predecessor.take_descriptors(), None),
-            None => (
+        match predecessor {
+            Some(predecessor) => Self::new(Phase::Standby, predecessor.take_descriptors(), None),
+            None => Self::new(
                 Phase::Active,
                 ServiceManager::take_inherited(),
                 ServiceManager::of_main_process(),
             ),
-        };
+        }
+    }
+
+    fn new(phase: Phase, descriptors: Vec<OwnedFd>, store: Option<ServiceManager>) -> Self {
         let (mut sockets, mut keys, mut successors) = (SocketTable::default(), None, None);
         for socket in descriptors.into_iter().map(Socket::from) {
             match socket.local_addr() {
@@ -104,6 +110,13 @@ impl Handover {
         })))
     }
 
+    /// Makes new listeners on the addresses of these sockets transparent.
+    pub fn use_transparent(&self, transparent: TransparentSockets) {
+        if let Some(state) = &self.0 {
+            state.sockets.lock().transparent = transparent;
+        }
+    }
+
     /// Returns the listeners of an address for one of `workers`: inherited ones, or else a new one.
     /// There are several if the previous process had more workers.
     pub fn listen(
@@ -117,10 +130,12 @@ impl Handover {
         };
         let mut sockets = state.sockets.lock();
         if state.is_active() {
-            sockets.close_conflicting(address);
+            sockets.close_conflicting(address, Type::STREAM);
+        } else if workers > 1 {
+            sockets.share(address)?;
         }
         // systemd compares each socket with all that it has, so a thousand take it seconds.
-        let is_new = !sockets.has_unclaimed(address);
+        let is_new = !sockets.has_unclaimed(address, Type::STREAM);
         let listeners = sockets.listen(address, workers, scope)?;
         if is_new && scope == PortScope::Public {
             listeners.iter().for_each(|it| state.store(it.as_fd()));
@@ -128,7 +143,21 @@ impl Handover {
         Ok(listeners)
     }
 
-    /// Closes the listener of a port that the Gateway no longer has, in all processes.
+    /// Returns the public UDP socket of an address: the inherited one, or else a new one.
+    pub fn bind_udp(&self, address: SocketAddr) -> io::Result<UdpSocket> {
+        let Some(state) = &self.0 else {
+            return sockets::bind_udp(address);
+        };
+        let mut sockets = state.sockets.lock();
+        if state.is_active() {
+            sockets.close_conflicting(address, Type::DGRAM);
+        }
+        let socket = sockets.bind_udp(address)?;
+        state.store(socket.as_fd());
+        Ok(socket)
+    }
+
+    /// Closes a listener that the config no longer has, in all processes.
     pub fn close(&self, listener: TcpListener) {
         if let Some(state) = &self.0 {
             state.sockets.lock().release(&listener, state.is_active());
@@ -150,7 +179,8 @@ impl Handover {
         }
     }
 
-    /// Ends the standby, if any, and stores the keys. `manager` is that of a reload.
+    /// Ends the standby, if any, and stores the keys. `manager` is that of a reload, or the one that
+    /// `clear_store` returned. It gets the public sockets.
     pub fn activate(&self, manager: Option<ServiceManager>) {
         let Some(state) = &self.0 else { return };
         state.phase.send_replace(Phase::Active);
@@ -173,12 +203,46 @@ impl Handover {
 
     /// Polls an accept loop only while this process is the one that accepts connections.
     pub async fn while_active(&self, accepting: impl Future<Output = ()>) {
-        self.wait_for(|phase| *phase != Phase::Standby).await;
+        self.activated().await;
         tokio::select! {
             biased;
             () = self.replaced() => {}
             () = accepting => {}
         }
+    }
+
+    /// Spawns an accept loop as a vital task that runs `while_active`. The loop may return.
+    pub fn spawn_while_active(
+        &self,
+        tasks: &Tasks,
+        name: &'static str,
+        accepting: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let (handover, accepting) = (self.clone(), Box::pin(accepting));
+        tasks.spawn_vital_until_stopped(name, async move {
+            handover.while_active(accepting).await;
+            std::future::pending().await
+        });
+    }
+
+    /// Returns whether the predecessor still accepts the connections.
+    pub fn is_standby(&self) -> bool {
+        self.phase() == Phase::Standby
+    }
+
+    /// Returns whether a successor has taken over.
+    pub fn is_replaced(&self) -> bool {
+        self.phase() == Phase::Replaced
+    }
+
+    fn phase(&self) -> Phase {
+        let state = self.0.as_ref();
+        state.map_or(Phase::Active, |state| *state.phase.borrow())
+    }
+
+    /// Waits for the end of the standby, if any.
+    pub async fn activated(&self) {
+        self.wait_for(|phase| *phase != Phase::Standby).await;
     }
 
     /// Waits until a successor has taken over.
@@ -201,13 +265,13 @@ impl Handover {
         self.0.as_ref().is_some_and(|it| it.store.lock().is_some())
     }
 
-    /// Removes the sockets from systemd's store, because no process will follow soon.
-    pub fn clear_store(&self) {
-        if let Some(manager) = self.0.as_ref().and_then(|state| state.store.lock().take())
-            && let Err(error) = manager.clear_store()
-        {
+    /// Removes the sockets from systemd's store, and stops adding any. Returns the store's manager.
+    pub fn clear_store(&self) -> Option<ServiceManager> {
+        let manager = self.0.as_ref()?.store.lock().take()?;
+        if let Err(error) = manager.clear_store() {
             warn!(%error, "cannot remove the listening sockets from systemd's store; clients will wait instead of being refused");
         }
+        Some(manager)
     }
 
     /// Returns the inherited and the fetched private keys in DER, by key ID.
@@ -247,14 +311,15 @@ impl HandoverState {
     fn store(&self, descriptor: BorrowedFd<'_>) {
         let mut store = self.store.lock();
         if let Some(Err(error)) = store.as_ref().map(|manager| manager.store(descriptor)) {
-            warn!(%error, "cannot store the listening sockets with systemd; connections will be refused while this gateway restarts");
+            warn!(%error, "cannot store the listening sockets with systemd; connections will be refused while this proxy restarts");
+            // Otherwise each further socket would delay the start by a timeout.
             *store = None;
         }
     }
 }
 
 /// Empties systemd's store when it is dropped, so that clients are refused rather than left waiting
-/// for a gateway that cannot start.
+/// for a proxy that cannot start.
 #[derive(Debug)]
 pub struct StartupGuard(Option<ServiceManager>);
 
@@ -264,7 +329,7 @@ impl StartupGuard {
         Self(ServiceManager::of_main_process())
     }
 
-    /// Leaves the store as it is, because the gateway has started.
+    /// Leaves the store as it is, because the proxy has started.
     pub fn disarm(mut self) {
         self.0 = None;
     }

@@ -2,7 +2,7 @@
 
 mod chunk;
 mod dialer;
-mod fd_store;
+mod service_manager;
 mod listening;
 mod sock_diag;
 mod prefixed;
@@ -11,11 +11,10 @@ mod transparent;
 
 pub use chunk::{MAX_CHUNK, poll_chunk};
 pub use dialer::Dialer;
-pub use fd_store::FdStore;
-pub use fd_store::{ServiceManager, notify_ready};
 pub use listening::other_user_listens;
 pub use prefixed::Prefixed;
 pub use redirected::{is_redirected, source_address};
+pub use service_manager::{ServiceManager, notify_ready};
 pub use sock_diag::{SockDiag, SocketOwner, is_trusted_uid, retransmissions};
 pub use transparent::{TransparentSockets, acquire_capability, drop_capability, is_transparent};
 

@@ -49,7 +49,7 @@ impl InboundDemux {
         Box::pin(async move {
             let (tasks, drain) = (self.process.tasks.clone(), self.process.drain.clone());
             let (demux, draining) = (self.clone(), drain.started());
-            let accepting = accept_all(tasks, drain, listener, move |stream, client| {
+            let accepting = accept_all(tasks, drain, &listener, move |stream, client| {
                 demux.clone().serve(stream, client)
             });
             tokio::select! {

@@ -36,7 +36,7 @@ impl OutboundDemux {
         Box::pin(async move {
             let (tasks, drain) = (self.process.tasks.clone(), self.process.drain.clone());
             let demux = self.clone();
-            accept_all(tasks, drain, listener, move |stream, _| {
+            accept_all(tasks, drain, &listener, move |stream, _| {
                 demux.clone().serve(stream)
             })
             .await;

@@ -1,8 +1,8 @@
 //! Explicit listeners, which are opened and closed to match the control plane's config.
 
 use super::Outbound;
-use futures_util::future::BoxFuture;
-use proxy_core::util::net;
+use futures_util::future::{BoxFuture, join_all};
+use proxy_core::util::handover::{Handover, PortScope};
 use proxy_rules::snapshot::ExplicitListener;
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -21,12 +21,13 @@ struct OpenListener {
 }
 
 impl Outbound {
-    /// Keeps the explicit listeners in sync with the snapshot. With `reuse_port`, each worker has
-    /// its own socket on the same address. Signals `ready` once the listeners of the first snapshot
-    /// are open.
+    /// Keeps the explicit listeners in sync with the snapshot, until a successor has taken them over.
+    /// Each of `workers` has its own socket on the same address. Signals `ready` once the listeners
+    /// of the first snapshot are open.
     pub fn reconcile_listeners(
         self: Arc<Self>,
-        reuse_port: bool,
+        handover: Handover,
+        workers: usize,
         ready: oneshot::Sender<()>,
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
@@ -49,7 +50,7 @@ impl Outbound {
                         listener.target.send_replace(upstream.target.clone());
                         continue;
                     }
-                    match self.clone().listen(upstream, reuse_port) {
+                    match self.clone().listen(upstream, &handover, workers) {
                         Ok(listener) => drop(open.insert(upstream.listen, listener)),
                         Err(error) => {
                             errors.push(format!("cannot listen on {}: {error}", upstream.listen));
@@ -67,6 +68,8 @@ impl Outbound {
                     ready.send(()).ok();
                 }
                 tokio::select! {
+                    biased;
+                    () = handover.replaced() => break,
                     changed = snapshots.changed() => if changed.is_err() { return },
                     () = tokio::time::sleep(RETRY_INTERVAL), if !errors.is_empty() => {}
                 }
@@ -78,7 +81,8 @@ impl Outbound {
     fn listen(
         self: Arc<Self>,
         upstream: &ExplicitListener,
-        reuse_port: bool,
+        handover: &Handover,
+        workers: usize,
     ) -> std::io::Result<OpenListener> {
         // Workers share addresses, so the kernel could send one workload's connections to another's
         // listener.
@@ -86,22 +90,24 @@ impl Outbound {
             Some((resolver, workload)) => Some(resolver.reserve(*workload, upstream.listen)?),
             None => None,
         };
-        let listener = net::listen(upstream.listen, reuse_port)?;
+        let listeners = handover.listen(upstream.listen, workers, PortScope::Internal)?;
         let closing = CancellationToken::new();
         let (target, current_target) = watch::channel(upstream.target.clone());
-        let (outbound, closed) = (self.clone(), closing.clone());
+        let (outbound, closed, handover) = (self.clone(), closing.clone(), handover.clone());
         self.shared.tasks.spawn(async move {
             let serve = |stream, _| {
                 outbound
                     .clone()
                     .serve_explicit(stream, current_target.borrow().clone())
             };
-            let (tasks, drain) = (outbound.shared.tasks.clone(), outbound.shared.drain.clone());
-            let accepting = crate::shared::accept_all(tasks, drain, listener, serve);
-            tokio::select! {
-                () = accepting => {}
-                () = closed.cancelled() => {}
-            }
+            let shared = &outbound.shared;
+            let accept = |listener| {
+                let (tasks, drain) = (shared.tasks.clone(), shared.drain.clone());
+                handover.while_active(crate::shared::accept_all(tasks, drain, listener, serve))
+            };
+            let accepting = join_all(listeners.iter().map(accept));
+            closed.run_until_cancelled(accepting).await;
+            listeners.into_iter().for_each(|it| handover.close(it));
             drop(reservation);
         });
         Ok(OpenListener {
@@ -120,6 +126,7 @@ mod tests {
     use futures_util::FutureExt;
     use proxy_core::testing::eventually;
     use proxy_core::testing::free_address;
+    use proxy_core::util::net;
     use proxy_rules::snapshot::Protocol;
     use proxy_wire::testing::Authority;
     use tokio::time::{Instant, timeout};
@@ -134,7 +141,7 @@ mod tests {
         let (ready, _opened) = oneshot::channel();
         proxy
             .tasks
-            .spawn(outbound.reconcile_listeners(false, ready));
+            .spawn(outbound.reconcile_listeners(Handover::default(), 1, ready));
         let resolver = &proxy.shared.resolver;
         let inbound = resolver.current().inbound.clone();
         let open = || resolver.upstreams().wait_open(inbound.as_ref());

@@ -37,11 +37,12 @@ pub(super) async fn redirected(pair: &ProxyPair, application: SocketAddr) -> Soc
     let address = listener.local_addr().unwrap();
     let inbound = pair.inbound.clone();
     let (tasks, drain) = (pair.server.tasks.clone(), pair.server.drain.clone());
-    tokio::spawn(accept_all(tasks, drain, listener, move |stream, client| {
+    let serve = move |stream, client| {
         inbound
             .clone()
             .serve_redirected(stream, client, application)
-    }));
+    };
+    tokio::spawn(async move { accept_all(tasks, drain, &listener, serve).await });
     address
 }
 

@@ -58,11 +58,7 @@ pub(crate) fn bind(
                 info!(%address, "listening on {field}");
                 for listener in listeners {
                     let serving = serve(listener, address, scope, Arc::clone(admin), tasks.clone());
-                    let handover = handover.clone();
-                    tasks.spawn_vital_until_stopped(field, async move {
-                        handover.while_active(Box::pin(serving)).await;
-                        std::future::pending().await
-                    });
+                    handover.spawn_while_active(tasks, field, serving);
                 }
             }
             Err(error) if !bind.required => {

@@ -7,11 +7,12 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, FuturesUnordered};
 use ipnet::IpNet;
 use proxy_core::config::BindAddress;
-use proxy_core::telemetry::metrics::Metrics;
 use proxy_core::util::dns_client::DnsUpstreams;
+use proxy_core::util::drain::Drain;
+use proxy_core::util::handover::{Handover, PortScope};
 use proxy_core::util::net;
-use proxy_core::util::net::FdStore;
 use proxy_core::util::supervise::Tasks;
+use proxy_data_path::shared::ProcessContext;
 use proxy_rules::snapshot::{DestinationResolver, Host};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -58,15 +59,19 @@ pub(crate) struct DnsBindError {
 ///
 /// Addresses of an IP family without `virtual_ranges` are omitted. That family is not redirected,
 /// so an application that tried it first would hang.
-pub(crate) async fn start(
+pub(crate) fn start(
     binds: &[BindAddress],
-    fd_store: &FdStore,
+    handover: &Handover,
     clients: Vec<XdsHandle>,
     resolvers: DnsUpstreams,
     virtual_ranges: &[IpNet],
-    metrics: &Metrics,
-    tasks: &Tasks,
+    process: ProcessContext,
 ) -> Result<(), DnsBindError> {
+    let ProcessContext {
+        metrics,
+        tasks,
+        drain,
+    } = &process;
     let server = DnsServer {
         clients: clients.into(),
         resolvers,
@@ -75,14 +80,18 @@ pub(crate) async fn start(
         queries: Arc::new(Semaphore::new(MAX_QUERIES)),
         forwarded: Arc::new(Semaphore::new(MAX_FORWARDED)),
         connections: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
+        drain: drain.clone(),
         tasks: tasks.clone(),
     };
     for bind in binds {
-        match bind_sockets(bind.address, fd_store).await {
-            Ok((udp, tcp)) => {
+        match bind_sockets(bind.address, handover) {
+            Ok((udp, listeners)) => {
                 info!(address = %bind.address, "listening for DNS queries");
-                tasks.spawn_vital_until_stopped("dns over udp", server.clone().serve_udp(udp));
-                tasks.spawn_vital_until_stopped("dns over tcp", server.clone().serve_tcp(tcp));
+                handover.spawn_while_active(tasks, "dns over udp", server.clone().serve_udp(udp));
+                for tcp in listeners {
+                    let serving = server.clone().serve_tcp(tcp);
+                    handover.spawn_while_active(tasks, "dns over tcp", serving);
+                }
             }
             Err(error) if !bind.required => {
                 warn!(address = %bind.address, error = %error.source, "cannot listen on an optional DNS address; skipping it");
@@ -93,10 +102,10 @@ pub(crate) async fn start(
     Ok(())
 }
 
-async fn bind_sockets(
+fn bind_sockets(
     address: SocketAddr,
-    fd_store: &FdStore,
-) -> Result<(UdpSocket, TcpListener), DnsBindError> {
+    handover: &Handover,
+) -> Result<(UdpSocket, Vec<TcpListener>), DnsBindError> {
     let bind_error = |transport| {
         move |source| DnsBindError {
             address,
@@ -104,10 +113,9 @@ async fn bind_sockets(
             source,
         }
     };
-    let udp = fd_store.bind_udp(address).await;
-    let udp = udp.map_err(bind_error("UDP"))?;
-    let tcp = fd_store.listen(address, false).map_err(bind_error("TCP"))?;
-    Ok((udp, tcp))
+    let udp = handover.bind_udp(address).map_err(bind_error("UDP"))?;
+    let tcp = handover.listen(address, 1, PortScope::Public);
+    Ok((udp, tcp.map_err(bind_error("TCP"))?))
 }
 
 #[derive(Clone)]
@@ -119,6 +127,7 @@ struct DnsServer {
     queries: Arc<Semaphore>,
     forwarded: Arc<Semaphore>,
     connections: Arc<Semaphore>,
+    drain: Drain,
     tasks: Tasks,
 }
 
@@ -138,12 +147,13 @@ impl DnsServer {
             };
             let packet = buffer[..length].to_vec();
             let (server, socket) = (self.clone(), Arc::clone(&socket));
+            let work = self.drain.guard();
             self.tasks.spawn(async move {
                 if let Some(response) = server.respond(&packet, true).await {
                     // A client that has gone needs no response.
                     socket.send_to(&response, client).await.ok();
                 }
-                drop(permit);
+                drop((permit, work));
             });
         }
     }
@@ -183,6 +193,7 @@ impl DnsServer {
     }
 
     async fn respond_framed(self, packet: Vec<u8>) -> Option<Vec<u8>> {
+        let _work = self.drain.guard();
         let _permit = self.queries.acquire().await.ok()?;
         self.respond(&packet, false).await
     }
@@ -360,6 +371,7 @@ mod tests {
             queries: Arc::new(Semaphore::new(2)),
             forwarded: Arc::new(Semaphore::new(1)),
             connections: Arc::new(Semaphore::new(0)),
+            drain: Drain::default(),
             tasks: tasks.clone(),
         };
         tasks.spawn(server.serve_udp(listener));

@@ -14,8 +14,9 @@ use proxy_core::telemetry::metrics::Metrics;
 use proxy_core::testing::eventually;
 use proxy_core::testing::free_address;
 use proxy_core::util::dns_client::DnsUpstreams;
-use proxy_core::util::net::FdStore;
+use proxy_core::util::handover::Handover;
 use proxy_core::util::supervise::{Tasks, tasks};
+use proxy_data_path::shared::ProcessContext;
 use proxy_rules::snapshot::{DestinationResolver, Host};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -285,11 +286,13 @@ async fn serve_redirected(
         address,
         required: true,
     }];
-    let (fd_store, metrics) = (FdStore::default(), Metrics::new());
-    let started = start(
-        &binds, &fd_store, clients, resolvers, &ranges, &metrics, tasks,
-    );
-    started.await.unwrap();
+    let process = ProcessContext {
+        metrics: Metrics::new(),
+        tasks: tasks.clone(),
+        drain: Default::default(),
+    };
+    let handover = Handover::default();
+    start(&binds, &handover, clients, resolvers, &ranges, process).unwrap();
     address
 }
 

@@ -18,7 +18,7 @@ const DAEMON: &str = "daemon";
 /// The role of this process.
 #[derive(Debug)]
 pub enum Detached {
-    /// It must run the gateway.
+    /// It must run the proxy.
     Daemon(StartupReport),
     /// It must exit. A daemon that has failed has printed its own error.
     Parent {

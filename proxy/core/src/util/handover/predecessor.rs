@@ -1,4 +1,4 @@
-//! The new gateway's side of a takeover.
+//! The new proxy's side of a takeover.
 
 use super::sockets::local_address;
 use super::{SOCKET_NAME, protocol};
@@ -16,23 +16,23 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tracing::info;
 
-/// The wait for the running gateway's sockets. It may first have to serve another successor, which
+/// The wait for the running proxy's sockets. It may first have to serve another successor, which
 /// waits up to 20 s to be ready.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A request to replace the running gateway.
+/// A request to replace the running proxy.
 #[derive(Debug, Clone, Copy)]
 pub struct TakeOver {
-    /// Its PID. Only version 0.2.0 needs it, which does not listen for successors.
+    /// Its PID. Only a gateway of version 0.2.0 needs it, which does not listen for successors.
     pub pid: Option<i32>,
 }
 
-/// A failure to get the running gateway's sockets. That gateway is not affected.
+/// A failure to get the running proxy's sockets. That proxy is not affected.
 #[derive(Debug, thiserror::Error)]
 pub enum TakeOverError {
     /// The exchange on the socket in `dataDir` failed.
     #[error(
-        "cannot get the sockets of the running gateway from {path}; check that it responds and runs as this user"
+        "cannot get the sockets of the running proxy from {path}; check that it responds and runs as this user"
     )]
     Exchange {
         /// The socket's path.
@@ -42,12 +42,12 @@ pub enum TakeOverError {
     },
     /// A process has the admin address, but does not listen in `dataDir`.
     #[error(
-        "{admin} (listen.admin) is in use, but no gateway answers on {path}; if it is a gateway of version 0.2.0, pass --take-over=PID, or else check that dataDir has not changed"
+        "{admin} (listen.admin) is in use, but no proxy answers on {path}; check that dataDir has not changed; a sidecar older than 0.4.0 needs a restart, and a gateway of version 0.2.0 needs --take-over=PID"
     )]
     Silent {
         /// The socket's path.
         path: PathBuf,
-        /// The admin address of this gateway.
+        /// The admin address of this proxy.
         admin: SocketAddr,
     },
     /// The kernel does not let this process copy the other's descriptors.
@@ -60,19 +60,19 @@ pub enum TakeOverError {
         /// The cause.
         source: io::Error,
     },
-    /// The PID is not that of this gateway.
+    /// The PID is not that of this proxy.
     #[error(
         "process {pid} does not listen on {admin} (listen.admin); pass the PID of the gateway that uses this configuration"
     )]
     OtherProcess {
         /// The process.
         pid: i32,
-        /// The admin address of this gateway.
+        /// The admin address of this proxy.
         admin: SocketAddr,
     },
 }
 
-/// The running gateway that this process will replace. If this is dropped, it keeps serving.
+/// The running proxy that this process will replace. If this is dropped, it keeps serving.
 #[derive(Debug)]
 pub struct Predecessor {
     /// The mesh index of its config, or 0 if that is unknown.
@@ -89,8 +89,8 @@ enum PredecessorLink {
 }
 
 impl TakeOver {
-    /// Gets the descriptors of the gateway that has this data directory and admin address. Returns
-    /// `None` if no gateway runs.
+    /// Gets the descriptors of the proxy that has this data directory and admin address. Returns
+    /// `None` if no proxy runs.
     pub fn connect(
         self,
         directory: &Path,

@@ -1,20 +1,21 @@
-//! A gateway's listening sockets: those it inherited, and duplicates of those it uses.
+//! A proxy's listening sockets: those it inherited, and duplicates of those it uses.
 
-use crate::util::net;
-use socket2::Socket;
+use crate::util::net::{self, TransparentSockets};
+use socket2::{Socket, Type};
 use std::io;
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UdpSocket};
 use tracing::info;
 
 /// The clients of a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PortScope {
-    /// A port of the Gateway. It stays open across a restart, and across a takeover.
+    /// A port of the Gateway, or a sidecar's outbound or DNS port. Its clients have no alternative,
+    /// so it stays open across a restart, and across a takeover.
     Public,
-    /// The admin, metrics or mesh port. It stays open only across a takeover: a health check should
-    /// fail at once while no process runs.
+    /// Any other port. It stays open only across a takeover: while no process runs, a health check
+    /// should fail at once, and a peer should try another endpoint.
     Internal,
 }
 
@@ -23,19 +24,31 @@ pub(super) struct SocketTable {
     /// Inherited sockets that no worker uses. Their clients wait.
     unclaimed: Vec<Socket>,
     claimed: Vec<(Socket, PortScope)>,
+    pub(super) transparent: TransparentSockets,
 }
 
 impl SocketTable {
     pub(super) fn inherit(&mut self, socket: Socket) {
         // The previous process may just have closed the port.
-        if socket.is_listener().unwrap_or(false) {
+        if socket.is_listener().unwrap_or(false) || has_type(&socket, Type::DGRAM) {
             self.unclaimed.push(socket);
         }
     }
 
-    pub(super) fn has_unclaimed(&self, address: SocketAddr) -> bool {
-        let mut addresses = self.unclaimed.iter().map(local_address);
-        addresses.any(|it| it == Some(address))
+    pub(super) fn has_unclaimed(&self, address: SocketAddr, kind: Type) -> bool {
+        self.unclaimed.iter().any(|it| is_bound(it, address, kind))
+    }
+
+    /// Lets a further worker share a socket of an address. A new socket would get its part of the
+    /// connections at once, although nothing accepts them during a standby.
+    pub(super) fn share(&mut self, address: SocketAddr) -> io::Result<()> {
+        let mut claimed = self.claimed.iter().map(|(socket, _)| socket);
+        if !self.has_unclaimed(address, Type::STREAM)
+            && let Some(socket) = claimed.find(|it| is_bound(it, address, Type::STREAM))
+        {
+            self.unclaimed.push(socket.try_clone()?);
+        }
+        Ok(())
     }
 
     /// Claims a worker's share of the inherited sockets of an address, or else binds a new one.
@@ -45,7 +58,7 @@ impl SocketTable {
         workers: usize,
         scope: PortScope,
     ) -> io::Result<Vec<TcpListener>> {
-        let is_match = |socket: &Socket| local_address(socket) == Some(address);
+        let is_match = |socket: &Socket| is_bound(socket, address, Type::STREAM);
         let inherited = self.unclaimed.iter().filter(|it| is_match(it)).count();
         // The kernel queues connections on every socket, so the first worker takes the surplus.
         let share = (inherited + 1).saturating_sub(workers).max(1);
@@ -59,13 +72,26 @@ impl SocketTable {
             listeners.push(TcpListener::from_std(socket.into())?);
         }
         if listeners.is_empty() {
-            listeners.push(net::listen(address, workers > 1)?);
+            let transparent = self.transparent.listen(address, workers > 1);
+            listeners.push(transparent.unwrap_or_else(|| net::listen(address, workers > 1))?);
         }
         for listener in &listeners {
             let duplicate = listener.as_fd().try_clone_to_owned()?;
             self.claimed.push((duplicate.into(), scope));
         }
         Ok(listeners)
+    }
+
+    /// Claims the inherited UDP socket of an address, or else binds a new one.
+    pub(super) fn bind_udp(&mut self, address: SocketAddr) -> io::Result<UdpSocket> {
+        let is_match = |socket: &mut Socket| is_bound(socket, address, Type::DGRAM);
+        let socket = match self.unclaimed.extract_if(.., is_match).next() {
+            Some(socket) => UdpSocket::from_std(socket.into())?,
+            None => bind_udp(address)?,
+        };
+        let duplicate = socket.as_fd().try_clone_to_owned()?;
+        self.claimed.push((duplicate.into(), PortScope::Public));
+        Ok(socket)
     }
 
     /// Gives up a listener. Unless `may_close`, it stays open for the predecessor.
@@ -82,17 +108,20 @@ impl SocketTable {
     }
 
     /// Closes the inherited sockets that prevent binding `address`, as 0.0.0.0 does for 127.0.0.1.
-    pub(super) fn close_conflicting(&mut self, address: SocketAddr) {
+    pub(super) fn close_conflicting(&mut self, address: SocketAddr, kind: Type) {
         let conflicts = |other: SocketAddr| {
             (other.port(), other.is_ipv4()) == (address.port(), address.is_ipv4())
                 && other.ip().is_unspecified() != address.ip().is_unspecified()
         };
-        let is_conflicting = |socket: &mut Socket| local_address(socket).is_some_and(conflicts);
+        let is_conflicting = |socket: &mut Socket| {
+            has_type(socket, kind) && local_address(socket).is_some_and(conflicts)
+        };
         let conflicting = self.unclaimed.extract_if(.., is_conflicting);
         conflicting.for_each(|socket| close_everywhere(&socket));
     }
 
     pub(super) fn close_unclaimed(&mut self) {
+        self.transparent = TransparentSockets::default();
         for socket in self.unclaimed.drain(..) {
             if let Some(address) = local_address(&socket) {
                 info!(%address, "closing an inherited socket that is not in use");
@@ -115,8 +144,22 @@ impl SocketTable {
 
 /// Stops listening, although systemd or another process has a descriptor of the socket too.
 fn close_everywhere(socket: &Socket) {
-    // This fails only if another process has done it already.
+    // This fails only for UDP, which it shuts down all the same, or if another process has done it.
     socket.shutdown(Shutdown::Both).ok();
+}
+
+pub(super) fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = std::net::UdpSocket::bind(address)?;
+    socket.set_nonblocking(true)?;
+    UdpSocket::from_std(socket)
+}
+
+fn is_bound(socket: &Socket, address: SocketAddr, kind: Type) -> bool {
+    local_address(socket) == Some(address) && has_type(socket, kind)
+}
+
+fn has_type(socket: &Socket, kind: Type) -> bool {
+    socket.r#type().is_ok_and(|it| it == kind)
 }
 
 pub(super) fn local_address(socket: &Socket) -> Option<SocketAddr> {
@@ -174,7 +217,8 @@ mod tests {
     async fn only_an_overlapping_address_conflicts() {
         for (ip, conflicts) in [("127.0.0.1", false), ("::", false), ("0.0.0.0", true)] {
             let (mut table, _previous, address) = inherit(1);
-            table.close_conflicting(SocketAddr::new(ip.parse().unwrap(), address.port()));
+            let other = SocketAddr::new(ip.parse().unwrap(), address.port());
+            table.close_conflicting(other, Type::STREAM);
             assert_eq!(TcpStream::connect(address).is_err(), conflicts, "{ip}");
         }
     }

@@ -1,4 +1,4 @@
-//! The running gateway's side of a takeover.
+//! The running proxy's side of a takeover.
 
 use super::{Handover, HandoverState, Phase, SOCKET_NAME, protocol};
 use crate::util::drain::Drain;
@@ -16,7 +16,7 @@ use tracing::{info, warn};
 
 impl Handover {
     /// Serves successors, one at a time, until one has taken over or the drain starts. They connect
-    /// in the private `directory`. `index` returns the mesh index of the current config.
+    /// in `directory`. `index` returns the mesh index of the current config.
     pub fn serve_successors(
         &self,
         directory: &Path,
@@ -30,7 +30,7 @@ impl Handover {
         let listener = inherited.map_or_else(|| bind(&path), |it| Ok(UnixListener::from_std(it)?));
         let listener = listener.inspect_err(|error| {
             let (path, error) = (path.display(), format!("{error:#}"));
-            warn!(%path, error, "cannot listen for a successor, so --take-over will not find this gateway; check dataDir, whose path may be too long");
+            warn!(%path, error, "cannot listen for a successor, so --take-over will not find this proxy; check dataDir, whose path may be too long");
         });
         let draining = drain.started();
         tasks.spawn(async move {
@@ -59,7 +59,12 @@ impl HandoverState {
     async fn serve(&self, listener: &UnixListener, index: impl Fn() -> u64) {
         loop {
             let mut successor = net::accept_unix(listener).await;
-            let pid = successor.peer_cred().ok().and_then(|peer| peer.pid());
+            let (peer, own) = (successor.peer_cred(), rustix::process::geteuid().as_raw());
+            let Some(peer) = peer.ok().filter(|it| net::is_trusted_uid(it.uid(), own)) else {
+                warn!("rejected a successor that runs as another user");
+                continue;
+            };
+            let pid = peer.pid();
             info!(pid, "passing the listening sockets to a successor");
             match self.offer(&mut successor, listener, index()).await {
                 Ok(protocol::ACTIVE) => break,
