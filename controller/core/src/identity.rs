@@ -26,7 +26,6 @@ mod trial;
 mod vault;
 pub mod bundle_endpoint;
 
-#[cfg(any(test, feature = "testing"))]
 pub use authority::CertifyInput;
 #[cfg(test)]
 pub(crate) use authority::IssuedCertificate;

@@ -22,7 +22,6 @@ pub(crate) use key::PrivateKey;
 pub use pod::{PodIdentity, token_credentials};
 pub use renewal::now;
 pub use renewal::{Identity, IdentitySettings, start};
-#[cfg(any(test, feature = "testing"))]
 pub use store::IdentityStore;
 pub(crate) use verify::spiffe_id_of;
 pub use verify::{SpiffeVerifier, spiffe_path, trust_domain};
