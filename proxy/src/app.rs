@@ -35,8 +35,8 @@ const BLOCKING_THREAD_NAME: &str = "blocking";
 /// Blocking threads per workload. They never exit, so there are few. Further lookups queue.
 const BLOCKING_THREADS: usize = 16;
 
-/// Runs a sidecar for one or more workloads, or an ingress gateway, until shutdown or a fatal error.
-/// A gateway is a sidecar with public listeners and without an application.
+/// Runs a sidecar for one or more workloads, or an ingress gateway, until shutdown or a fatal
+/// error. A gateway is a sidecar with public listeners and without an application.
 pub fn run_proxy(configs: ProxyConfig, startup: HostStartup) -> anyhow::Result<()> {
     let first = configs.workloads().first();
     let first = first.context("no workload is configured")?.clone();

@@ -1,5 +1,5 @@
-//! Runs a sidecar or a gateway on a host. It inherits the sockets of the previous process, and passes
-//! them on.
+//! Runs a sidecar or a gateway on a host. It inherits the sockets of the previous process, and
+//! passes them on.
 
 use super::gateway::find_problem;
 use super::sidecar::{self, StartedProxy};

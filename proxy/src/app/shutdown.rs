@@ -20,8 +20,8 @@ const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the connections of a host's replaced sidecar may last, as with the node daemon.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// How long that sidecar drains after a signal. systemd also sends one if the successor crashes, and
-/// starts the next process only after this one has exited.
+/// How long that sidecar drains after a signal. systemd also sends one if the successor crashes,
+/// and starts the next process only after this one has exited.
 const RETIRED_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The application keeps running while its proxy is replaced, or leaves the mesh. A connection that

@@ -182,7 +182,8 @@ fn is_rolled_out(set: &Value) -> bool {
     observed && status["currentRevision"] == status["updateRevision"]
 }
 
-/// Returns why a pod is not ready, or `None` if it is. `remedy` may explain the scheduler's message.
+/// Returns why a pod is not ready, or `None` if it is. `remedy` may explain the scheduler's
+/// message.
 fn why_not_ready(
     pod: &Value,
     unready_nodes: &BTreeSet<String>,

@@ -10,7 +10,8 @@ use crate::types::NodeId;
 /// How long a follower may store none of the entries that it lacks. Far above a healthy sync.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The followers that lack entries, each with its match index and the time when that was first seen.
+/// The followers that lack entries, each with its match index and the time when that was first
+/// seen.
 #[derive(Debug, Default)]
 pub(crate) struct FollowerProgress(BTreeMap<NodeId, (u64, Instant)>);
 

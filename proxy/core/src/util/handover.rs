@@ -179,8 +179,8 @@ impl Handover {
         }
     }
 
-    /// Ends the standby, if any, and stores the keys. `manager` is that of a reload, or the one that
-    /// `clear_store` returned. It gets the public sockets.
+    /// Ends the standby, if any, and stores the keys. `manager` is that of a reload, or the one
+    /// that `clear_store` returned. It gets the public sockets.
     pub fn activate(&self, manager: Option<ServiceManager>) {
         let Some(state) = &self.0 else { return };
         state.phase.send_replace(Phase::Active);

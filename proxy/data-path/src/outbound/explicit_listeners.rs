@@ -21,9 +21,9 @@ struct OpenListener {
 }
 
 impl Outbound {
-    /// Keeps the explicit listeners in sync with the snapshot, until a successor has taken them over.
-    /// Each of `workers` has its own socket on the same address. Signals `ready` once the listeners
-    /// of the first snapshot are open.
+    /// Keeps the explicit listeners in sync with the snapshot, until a successor has taken them
+    /// over. Each of `workers` has its own socket on the same address. Signals `ready` once the
+    /// listeners of the first snapshot are open.
     pub fn reconcile_listeners(
         self: Arc<Self>,
         handover: Handover,
