@@ -230,7 +230,14 @@ impl AdsStream {
                     Err(_) => return,
                 },
             }
-            let table = self.table.borrow_and_update().clone();
+            let table = {
+                let table = self.table.borrow_and_update();
+                // The table may have changed just as a request arrived.
+                if table.has_changed() {
+                    self.server.changed_all();
+                }
+                table.clone()
+            };
             while let Some(response) = self.server.next(&table) {
                 if self
                     .sender
