@@ -3,7 +3,7 @@
 //! `docs/reference/linkerd.md` describes the mapping.
 
 pub(crate) mod source;
-mod workload;
+pub(crate) mod workload;
 pub(crate) mod input;
 pub(crate) mod output;
 #[cfg(test)]

@@ -5,7 +5,7 @@ mod files;
 mod report;
 
 mod ingress;
-mod linkerd;
+pub(super) mod linkerd;
 
 use crate::args::KubernetesArgs;
 use crate::args::migrate::{Migrate, MigrateSource};

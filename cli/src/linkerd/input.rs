@@ -42,10 +42,7 @@ impl LinkerdSettings {
         };
         let cluster_domain = text(&values["clusterDomain"], "cluster.local");
         let networks = text(&values["clusterNetworks"], CLUSTER_NETWORKS);
-        let policy = &values["proxy"]["defaultInboundPolicy"];
         let egress = &values["egress"]["globalEgressNetworkNamespace"];
-        // Linkerd 2.11 has the policy under another key.
-        let old_policy = &values["policyController"]["defaultAllowPolicy"];
         Ok(Self {
             id: SourceId {
                 namespace: config.map_or("linkerd", SourceObject::namespace).to_owned(),
@@ -53,7 +50,7 @@ impl LinkerdSettings {
                 name: CONFIG_MAP.to_owned(),
                 group: String::new(),
             },
-            default_policy: text(policy, &text(old_policy, "all-unauthenticated")),
+            default_policy: default_policy(&values).to_owned(),
             trust_domain: text(&values["identityTrustDomain"], &cluster_domain),
             cluster_networks: networks.split(',').map(|it| it.trim().to_owned()).collect(),
             egress_namespace: text(egress, "linkerd-egress"),
@@ -62,6 +59,19 @@ impl LinkerdSettings {
             values,
         })
     }
+}
+
+/// Returns the default inbound policy in an installation's Helm values.
+pub(crate) fn default_policy(values: &Value) -> &str {
+    // Linkerd 2.11 has the second key.
+    [
+        &values["proxy"]["defaultInboundPolicy"],
+        &values["policyController"]["defaultAllowPolicy"],
+    ]
+    .into_iter()
+    .map(|it| it.text().trim())
+    .find(|it| !it.is_empty())
+    .unwrap_or("all-unauthenticated")
 }
 
 fn read_values(config: &SourceObject) -> Result<Value, String> {

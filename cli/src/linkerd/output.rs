@@ -11,6 +11,9 @@ use super::source::{SourceId, SourceObject};
 
 /// The label on every generated object. Its value is `linkerd`.
 pub(crate) const GENERATED_LABEL: &str = "maille.dev/migrated-from";
+/// The annotation with a hash of a policy's translated rules. It tells an outdated policy from one
+/// that the user has edited.
+pub(crate) const TRANSLATION_HASH: &str = "maille.dev/translation-hash";
 /// The limit of a DNS label, which is a valid name for every kind.
 const MAX_NAME_BYTES: usize = 63;
 
@@ -112,6 +115,12 @@ pub(crate) fn manifest(kind: Kind, namespace: &str, name: &str, spec: Value) -> 
     object
 }
 
+/// Hashes with FNV-1a, because the result must not change between releases.
+pub(super) fn stable_hash(text: &str) -> String {
+    let step = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+    format!("{:08x}", text.bytes().fold(0x811c_9dc5, step))
+}
+
 /// Converts a text to a DNS label. If that changes the text, a hash keeps the result distinct.
 pub(crate) fn object_name(text: &str) -> String {
     let lower = text.to_ascii_lowercase();
@@ -120,9 +129,7 @@ pub(crate) fn object_name(text: &str) -> String {
     if name == text && (1..=MAX_NAME_BYTES).contains(&name.len()) {
         return name;
     }
-    // FNV-1a, because names must not change between releases.
-    let step = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
-    let hash = format!("{:08x}", text.bytes().fold(0x811c_9dc5, step));
+    let hash = stable_hash(text);
     name.truncate(MAX_NAME_BYTES - 1 - hash.len());
     match name.trim_end_matches('-') {
         "" => hash,

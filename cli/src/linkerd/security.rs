@@ -22,7 +22,7 @@ mod tests;
 use super::input::LinkerdInput;
 use super::output::Migration;
 use context::PolicyContext;
-pub(crate) use selector::selects_pod;
+pub(crate) use selector::{selects_pod, uses_injected_labels};
 pub(crate) use servers::server_policy_name;
 
 /// With `audit`, the output counts denials instead of enforcing them.

@@ -1,5 +1,6 @@
 //! The pods of one pod template.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use serde_json::Value;
@@ -98,6 +99,22 @@ impl<'a> SourceWorkload<'a> {
             _ => Membership::Unmeshed,
         }
     }
+}
+
+/// Resolves a Server's port in a pod. Several containers can use one name for different numbers.
+pub(crate) fn tcp_ports(pod: &Value, port: &Value) -> BTreeSet<u16> {
+    let containers = ["containers", "initContainers"].map(|it| pod["spec"][it].items());
+    let declared = containers
+        .into_iter()
+        .flatten()
+        .flat_map(|it| it["ports"].items());
+    declared
+        .filter(|it| port.is_string() && it["name"] == *port)
+        .filter(|it| matches!(it["protocol"].text(), "" | "TCP"))
+        .map(|it| &it["containerPort"])
+        .chain([port])
+        .filter_map(port_number)
+        .collect()
 }
 
 /// Reads a port number, which may be quoted.

@@ -9,6 +9,7 @@ mod linkerd;
 mod requirement;
 #[cfg(test)]
 mod tests;
+mod translation;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,13 +19,13 @@ use xds_api::maille::v1 as api;
 use super::pods::path;
 use super::{CheckId, Finding, one_line};
 use crate::cluster::{Client, Cluster};
+use crate::commands::migrate::linkerd::translate_cluster;
 use crate::failure::Outcome;
 use crate::kubernetes::{Kubernetes, pod};
-use crate::linkerd::output::GENERATED_LABEL;
 use crate::util::json::ValueExt;
 use istio::IstioPolicies;
 use linkerd::LinkerdPolicies;
-use requirement::{ACKNOWLEDGED, MeshedPod, Requirement};
+use requirement::{ACKNOWLEDGED, MeshedPod, Need, Requirement};
 
 const ID: CheckId = CheckId::PoliciesMigrated;
 /// The most workloads that one `Protections` call accepts.
@@ -65,15 +66,36 @@ async fn examine(
 ) -> Outcome<Option<Finding>> {
     let pods = kubernetes.list(&path("/api/v1", only, "pods")).await?;
     let namespaces = kubernetes.list("/api/v1/namespaces").await?;
-    let policies = read_policies(kubernetes, only).await?;
-    let selected = select(&policies, &pods, &namespaces);
-    if selected.is_empty() {
+    let mut policies = read_policies(kubernetes, only).await?;
+    if policies.linkerd.values.is_empty() && select(&policies, &pods, &namespaces).is_empty() {
         return Ok(None);
     }
+    // An error here must not hide the failures that can be found without the translation.
+    let compared = read_translation(kubernetes, only, &mut policies.linkerd).await;
+    let selected = select(&policies, &pods, &namespaces);
+    if selected.is_empty() {
+        return compared.map(|()| None);
+    }
+    let gap = compared.err().map(|it| one_line(&it));
     Ok(Some(match read_protections(cluster, &selected).await {
-        Ok((found, level)) => evaluate(&selected, &found).or_warning_until_finalized(level),
+        Ok((found, level)) => evaluate(&selected, &found, gap).or_warning_until_finalized(level),
         Err(status) => Finding::from_status(ID, &status).or_warning(),
     }))
+}
+
+/// Reads the applied policies. While Linkerd is installed, compares them with a new translation.
+async fn read_translation(
+    kubernetes: &Kubernetes,
+    only: Option<&str>,
+    linkerd: &mut LinkerdPolicies,
+) -> Outcome {
+    let applied = path("/apis/maille.dev/v1alpha1", only, "authorizationpolicies");
+    linkerd.applied = kubernetes.list(&applied).await?;
+    if !linkerd.values.is_empty() && linkerd.applied.iter().any(translation::is_generated) {
+        let current = translate_cluster(kubernetes).await?;
+        linkerd.outdated = translation::outdated_policies(&linkerd.applied, &current);
+    }
+    Ok(())
 }
 
 /// Lists the policies of all namespaces, because some apply outside their own.
@@ -94,13 +116,11 @@ async fn read_policies(kubernetes: &Kubernetes, only: Option<&str>) -> Outcome<F
     };
     let mut policies = ForeignPolicies::default();
     if let Some(group) = group(LINKERD_GROUP) {
-        let generated = format!("authorizationpolicies?labelSelector={GENERATED_LABEL}");
-        let generated = path("/apis/maille.dev/v1alpha1", only, &generated);
         policies.linkerd = LinkerdPolicies {
-            generated: kubernetes.list(&generated).await?,
             servers: list(group, "servers").await?,
             egress_networks: list(group, "egressnetworks").await?,
             values: parse_configs(&kubernetes.list(LINKERD_CONFIG).await?, "values"),
+            ..LinkerdPolicies::default()
         };
     }
     if let Some(group) = group(ISTIO_GROUP) {
@@ -176,10 +196,15 @@ fn select<'a>(
     selected.collect()
 }
 
-/// Names each policy that is neither replaced nor acknowledged, with its first pod.
-fn evaluate(selected: &[SelectedPod<'_>], protections: &Protections) -> Finding {
+/// Names each policy that is neither replaced nor acknowledged, with its first pod. `gap` says why
+/// the requirements may be incomplete.
+fn evaluate(
+    selected: &[SelectedPod<'_>],
+    protections: &Protections,
+    mut gap: Option<String>,
+) -> Finding {
     let mut dropped: BTreeMap<(&str, &str), BTreeSet<String>> = BTreeMap::new();
-    let mut gap = None;
+    let mut admits_others = false;
     for (pod, requirements) in selected {
         let name = pod::name(pod.object);
         let Some(protection) = protections.get(&name) else {
@@ -188,6 +213,7 @@ fn evaluate(selected: &[SelectedPod<'_>], protections: &Protections) -> Finding 
         };
         for requirement in requirements {
             if !requirement.is_met(*pod, protection) && !pod.acknowledges(&requirement.policy) {
+                admits_others |= requirement.need != Need::HostCase;
                 let key = (requirement.policy.as_str(), requirement.remedy());
                 dropped.entry(key).or_default().insert(name.clone());
             }
@@ -207,5 +233,11 @@ fn evaluate(selected: &[SelectedPod<'_>], protections: &Protections) -> Finding 
     );
     let offenders: Vec<String> = dropped.iter().map(describe).collect();
     let good = "each policy of Linkerd or Istio on a meshed pod is replaced or acknowledged";
-    Finding::from_offenders(ID, &offenders, good, &remedy).unknown_if(gap.as_deref())
+    let finding = Finding::from_offenders(ID, &offenders, good, &remedy);
+    match gap {
+        _ if admits_others => finding,
+        Some(reason) => Finding::unknown(ID, &reason),
+        // A host's letter case matters only to some applications, and only authorized clients gain.
+        None => finding.or_warning(),
+    }
 }

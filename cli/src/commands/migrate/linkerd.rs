@@ -6,7 +6,7 @@ mod text;
 use std::collections::BTreeSet;
 
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use xds_api::ingress::Finding;
 
 use super::report::{REFUSED, print_objects, push_findings, verdict};
@@ -86,6 +86,19 @@ pub(super) async fn run(
         ))
         .hint("change them as the report says; a refused security policy denies its traffic")),
     }
+}
+
+/// Returns the objects that `--all-namespaces --manifests` prints.
+pub(crate) async fn translate_cluster(cluster: &Kubernetes) -> Outcome<Vec<Value>> {
+    let input = LinkerdInput::new(sources::from_cluster(cluster).await?, true);
+    let mut input = input.map_err(|message| Failure::new(Exit::Refused, message))?;
+    if let Some(domain) = input.installed_trust_domain() {
+        input.settings.mesh_trust_domain = domain;
+    }
+    Ok(linkerd::translate(&input, false)
+        .objects
+        .into_values()
+        .collect())
 }
 
 async fn read_input(args: &MigrateLinkerd, target: &KubernetesArgs) -> Outcome<LinkerdInput> {

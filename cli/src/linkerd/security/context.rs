@@ -9,7 +9,7 @@ use xds_api::other_meshes::linkerd::{DEFAULT_INBOUND_POLICY, INJECT, REQUIRE_IDE
 
 use super::schema::SourceCidr;
 use crate::linkerd::input::LinkerdInput;
-use crate::linkerd::output::{Migration, manifest, object_name};
+use crate::linkerd::output::{Migration, TRANSLATION_HASH, manifest, object_name, stable_hash};
 use crate::linkerd::source::{MAILLE_GROUP, POLICY_GROUP, SourceId, SourceObject};
 use crate::linkerd::workload::{Membership, SourceWorkload};
 use crate::util::json::ValueExt;
@@ -136,6 +136,7 @@ impl<'a> PolicyContext<'a> {
         name: &str,
         mut spec: Value,
     ) -> bool {
+        let hash = format!("fnv-{}", stable_hash(&spec.to_string()));
         // In Linkerd, a canary has only the policies that select its own pods.
         if self.has_routed_backends(namespace) {
             spec["routedBackends"] = json!("Exempt");
@@ -143,8 +144,11 @@ impl<'a> PolicyContext<'a> {
         if self.audit {
             spec["audit"] = json!(true);
         }
-        self.migration
-            .emit(source, manifest(kind, namespace, name, spec))
+        let mut policy = manifest(kind, namespace, name, spec);
+        if kind == Kind::AuthorizationPolicy {
+            policy["metadata"]["annotations"][TRANSLATION_HASH] = json!(hash);
+        }
+        self.migration.emit(source, policy)
     }
 
     /// Emits an AuthorizationPolicy in the source's namespace.

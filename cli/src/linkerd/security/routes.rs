@@ -176,7 +176,8 @@ fn admitted_in_order(
             context.migration.differ(
                 id,
                 "hostnames",
-                "Maille ignores a host's letter case and final dot",
+                "Maille also matches these hosts in another letter case; make sure \
+                 that the application ignores the case too",
             );
         }
     }

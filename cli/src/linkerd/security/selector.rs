@@ -136,3 +136,9 @@ pub(crate) fn selects_pod(selector: &Value, namespace: &str, labels: &Value) -> 
     };
     selector.is_object() && parsed.tests().all(holds)
 }
+
+/// Returns whether a `podSelector` tests a label that pods lose when they leave Linkerd.
+pub(crate) fn uses_injected_labels(selector: &Value) -> bool {
+    let parsed = SourceSelector::deserialize(selector).unwrap_or_default();
+    parsed.tests().any(|it| is_injected_label(&it.key))
+}

@@ -1,5 +1,7 @@
 //! Servers. Each becomes one Allow policy for its port, with the rules of all its authorizations.
 
+use std::collections::BTreeSet;
+
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -12,7 +14,7 @@ use super::selector::SourceSelector;
 use super::{clients, rate_limits};
 use crate::linkerd::output::object_name;
 use crate::linkerd::source::{POLICY_GROUP, SourceObject};
-use crate::linkerd::workload::{SourceWorkload, port_number};
+use crate::linkerd::workload::{SourceWorkload, port_number, tcp_ports};
 use crate::util::json::ValueExt;
 
 /// The names of the ports of Linkerd's proxy.
@@ -73,10 +75,12 @@ impl<'a> ServerScope<'a> {
         self.object.spec().get("podSelector").is_none()
     }
 
-    fn port_of(&self, workload: &SourceWorkload<'_>) -> Option<u16> {
-        workload
-            .port(&self.port)
-            .filter(|_| self.selector.matches(workload.labels()))
+    fn ports_of(&self, workload: &SourceWorkload<'_>) -> BTreeSet<u16> {
+        if self.selector.matches(workload.labels()) {
+            tcp_ports(workload.pod, &self.port)
+        } else {
+            BTreeSet::new()
+        }
     }
 }
 
@@ -222,12 +226,15 @@ fn is_probed(context: &PolicyContext<'_>, scope: &ServerScope<'_>) -> bool {
                 ["livenessProbe", "readinessProbe", "startupProbe"].map(|probe| &it[probe])
             });
             let mut ports = probes.filter_map(|it| workload.port(&it["httpGet"]["port"]));
-            ports.any(|it| Some(it) == scope.port_of(workload))
+            ports.any(|it| scope.ports_of(workload).contains(&it))
         })
 }
 
 /// Returns whether another Server's policy could admit more on a port that Linkerd gives to this
 /// one, in any present or future pod.
+///
+/// Two names conflict only if a present pod gives both to one port, or else most Servers would need
+/// a guard. `maille check` reports a later pod that does.
 fn needs_guard(
     context: &mut PolicyContext<'_>,
     scope: &ServerScope<'_>,
@@ -235,7 +242,15 @@ fn needs_guard(
     servers: &[(ServerScope<'_>, ServerAccess)],
 ) -> bool {
     let id = &scope.object.id;
-    let workloads = context.workloads_in(&id.namespace);
+    // A webhook can add ports that a pod's template lacks.
+    let pods = context.input.in_namespace("", "Pod", &id.namespace);
+    let mut workloads = Vec::from_iter(pods.map(|object| SourceWorkload {
+        object,
+        pod: &object.manifest,
+        pointer: String::new(),
+        namespace: None,
+    }));
+    workloads.extend(context.workloads_in(&id.namespace).into_iter().cloned());
     let mut is_needed = false;
     for (other, theirs) in servers
         .iter()
@@ -251,11 +266,8 @@ fn needs_guard(
         {
             continue;
         }
-        let is_shared = |it: &&SourceWorkload<'_>| {
-            scope
-                .port_of(it)
-                .is_some_and(|port| other.port_of(it) == Some(port))
-        };
+        let is_shared =
+            |it: &SourceWorkload<'_>| !scope.ports_of(it).is_disjoint(&other.ports_of(it));
         if scope.port == other.port
             || scope.port.is_string() != other.port.is_string()
             || workloads.iter().any(is_shared)

@@ -82,7 +82,19 @@ fn an_application_moves_by_the_commands_of_the_guide() -> anyhow::Result<()> {
         }
         let report = checker.passes("policies-migrated").await?;
         ensure!(report.passed, "{:?}", report.names_with("failed"));
-        check_settings(cluster).await
+        check_settings(cluster).await?;
+
+        let revoke = "kubectl -n shop delete serverauthorizations --all";
+        cluster.run_as_user(revoke).await?;
+        checker
+            .fails(
+                "policies-migrated",
+                &["shop/linkerd-server-", "the current output"],
+            )
+            .await?;
+        cluster.run_as_user(enforcing).await?;
+        checker.passes("policies-migrated").await?;
+        Ok(())
     })
 }
 

@@ -3,15 +3,19 @@
 //! A ServerAuthorization or an AuthorizationPolicy only grants access to a Server. The Server is
 //! what denies, so it stands for them.
 
-use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+use serde_json::Value;
 use xds_api::other_meshes::linkerd::{
     DEFAULT_INBOUND_POLICY, OPEN_POLICIES, REQUIRE_IDENTITY_PORTS,
 };
 
 use super::requirement::{MeshedPod, Need, RequiredPorts, Requirement};
-use crate::linkerd::security::{selects_pod, server_policy_name};
+use super::translation::{AppliedPolicies, admits_by_host, covers, matches_all};
+use crate::linkerd::input::default_policy;
+use crate::linkerd::security::{selects_pod, uses_injected_labels};
+use crate::linkerd::workload::tcp_ports;
 use crate::util::json::ValueExt;
-use xds_api::network_policy::selects;
 
 /// The default namespace of the EgressNetworks that apply to all pods.
 const GLOBAL_EGRESS_NAMESPACE: &str = "linkerd-egress";
@@ -21,8 +25,10 @@ const SKIPPED_PORTS: &str = "config.linkerd.io/skip-inbound-ports";
 pub(super) struct LinkerdPolicies {
     pub(super) servers: Vec<Value>,
     pub(super) egress_networks: Vec<Value>,
-    /// The AuthorizationPolicies that `maille migrate linkerd` printed.
-    pub(super) generated: Vec<Value>,
+    /// Maille's AuthorizationPolicies.
+    pub(super) applied: Vec<Value>,
+    /// The policies in which those differ from a new translation.
+    pub(super) outdated: Vec<(Value, Need)>,
     /// The Helm values of each installation.
     pub(super) values: Vec<Value>,
 }
@@ -33,37 +39,44 @@ impl LinkerdPolicies {
         if pod.is_gateway() {
             return Vec::new();
         }
-        let (mut found, mut with_server) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
         // Linkerd enforced nothing on these ports.
         let skipped = parse_ports(
             pod.inherited("annotations", SKIPPED_PORTS)
                 .unwrap_or_default(),
         );
-        for server in &self.servers {
-            let (spec, selector) = (&server["spec"], &server["spec"]["podSelector"]);
-            if server["metadata"]["namespace"] == pod.namespace_name()
-                && selects_pod(selector, pod.namespace_name(), pod.labels())
-                && let Some(port) = pod.port(&spec["port"])
-            {
-                with_server.push(port);
-                let ports = RequiredPorts::Listed(vec![port]);
-                let need = need_of(spec["accessPolicy"].as_str().unwrap_or("deny"));
-                // The Server's authorizations may admit more than its `accessPolicy`.
-                let need = need.map(|need| {
-                    self.translation(server, pod).map_or(need, |policy| {
-                        let is_open = policy["spec"]["rules"].items().any(|it| *it == json!({}));
-                        if is_open {
-                            Need::Proxy
-                        } else {
-                            Need::AllowList
-                        }
-                    })
-                });
-                let need = need.filter(|_| !skipped.contains(&port));
-                found.extend(need.map(|need| Requirement::of("Server", server, need, ports)));
+        let applied = AppliedPolicies::new(pod, &self.applied);
+        let servers = self.servers_of(pod);
+        let with_server: Vec<u32> = servers.iter().map(|it| it.0).collect();
+        for &(port, server) in servers.iter().filter(|(port, _)| !skipped.contains(port)) {
+            let require =
+                |kind, need| Requirement::of(kind, server, need, RequiredPorts::Listed(vec![port]));
+            let translation = applied.translation(server);
+            let need = need_of(server["spec"]["accessPolicy"].as_str().unwrap_or("deny"));
+            // The Server's authorizations may admit more than its `accessPolicy`.
+            let need = need.map(|need| match translation {
+                Some(policy) if matches_all(policy) => Need::Proxy,
+                Some(_) => Need::AllowList,
+                None => need,
+            });
+            found.extend(need.map(|need| require("Server", need)));
+            if translation.is_some_and(admits_by_host) {
+                found.push(require("hostnames", Need::HostCase));
             }
         }
+        for (policy, need) in self.outdated.iter().filter(|it| covers(&it.0, pod)) {
+            found.push(Requirement::of(
+                "AuthorizationPolicy",
+                policy,
+                *need,
+                RequiredPorts::Any,
+            ));
+        }
+        // Unlike `outdated`, this also holds after Linkerd is removed.
+        let own_default = pod.object["metadata"]["annotations"][DEFAULT_INBOUND_POLICY].as_str();
+        let is_exceeded = own_default.is_some_and(|it| applied.default_exceeds(it.trim()));
         if let Some(need) = self.default_policy(pod).and_then(need_of) {
+            let need = if is_exceeded { Need::Fallback } else { need };
             let ports = RequiredPorts::AllExcept(with_server.clone());
             found.push(of_annotation(DEFAULT_INBOUND_POLICY, need, ports));
         }
@@ -82,25 +95,32 @@ impl LinkerdPolicies {
         found
     }
 
-    /// Returns the Server's translation, if that is enforced on its port of the pod.
-    fn translation(&self, server: &Value, pod: MeshedPod<'_>) -> Option<&Value> {
-        let name = server_policy_name(server["metadata"]["name"].text());
-        self.generated.iter().find(|policy| {
-            let (metadata, spec) = (&policy["metadata"], &policy["spec"]);
-            metadata["namespace"] == pod.namespace_name()
-                && metadata["name"] == name
-                && spec["audit"] != true
-                && spec["ports"][0] == server["spec"]["port"]
-                && selects(&spec["selector"], pod.labels())
-        })
+    /// Returns each of the pod's ports with the Servers that may have it. Linkerd uses the oldest.
+    fn servers_of(&self, pod: MeshedPod<'_>) -> Vec<(u32, &Value)> {
+        let mut servers = Vec::from_iter(self.servers.iter().filter(|it| {
+            it["metadata"]["namespace"] == pod.namespace_name()
+                && selects_pod(
+                    &it["spec"]["podSelector"],
+                    pod.namespace_name(),
+                    pod.labels(),
+                )
+        }));
+        servers
+            .sort_by_key(|&it| ["creationTimestamp", "name"].map(|key| it["metadata"][key].text()));
+        let (mut found, mut taken) = (Vec::new(), BTreeSet::new());
+        for server in servers {
+            let ports = tcp_ports(pod.object, &server["spec"]["port"]);
+            found.extend(ports.difference(&taken).map(|&port| (port.into(), server)));
+            if !uses_injected_labels(&server["spec"]["podSelector"]) {
+                taken.extend(ports);
+            }
+        }
+        found
     }
 
     /// Returns the pod's default policy, or else an installation's, preferring one that denies.
     fn default_policy<'a>(&'a self, pod: MeshedPod<'a>) -> Option<&'a str> {
-        let of_clusters = self
-            .values
-            .iter()
-            .filter_map(|it| it["proxy"]["defaultInboundPolicy"].as_str());
+        let of_clusters = self.values.iter().map(default_policy);
         let own = pod
             .inherited("annotations", DEFAULT_INBOUND_POLICY)
             .map(str::trim);

@@ -73,6 +73,14 @@ pub(super) enum Need {
     Egress,
     /// The proxy receives the port, whose translated policy admits anyone.
     Proxy,
+    /// A new translation has a policy that is not applied in that form.
+    Translation,
+    /// A new translation no longer has an applied Allow policy.
+    Source,
+    /// The translated default admits more than the pod's own annotation.
+    Fallback,
+    /// A host in another letter case is rejected. No policy can do that.
+    HostCase,
 }
 
 impl Need {
@@ -85,6 +93,16 @@ impl Need {
             Self::Token => "a JWTPolicy",
             Self::Authorizer => "an ExternalAuthPolicy",
             Self::Proxy => "a proxy on that port",
+            Self::Translation => "the current output of `maille migrate linkerd`",
+            Self::Source => {
+                "a source in Linkerd for this translated policy; delete it, or remove its label \
+                 to keep it"
+            }
+            Self::Fallback => "a fallback policy that is as strict as its annotation",
+            Self::HostCase => {
+                "Linkerd's rejection of a host in another letter case; acknowledge it if the \
+                 application ignores the case"
+            }
             Self::Egress => "the egress mode Deny",
         }
     }
@@ -97,7 +115,9 @@ impl Need {
             Self::Denial => port.has_deny_rules,
             Self::Token => port.verifies_tokens,
             Self::Authorizer => port.has_authorizer,
-            Self::Egress => false,
+            Self::Egress | Self::Translation | Self::Source | Self::Fallback | Self::HostCase => {
+                false
+            }
             Self::Proxy => true,
         }
     }

@@ -1,10 +1,13 @@
 #![allow(clippy::unwrap_used)]
 
+mod later_objects;
+
 use serde_json::json;
 use xds_api::other_meshes::linkerd::{DEFAULT_INBOUND_POLICY, REQUIRE_IDENTITY_PORTS};
 
 use super::*;
 use crate::commands::check::Verdict;
+use crate::linkerd::output::GENERATED_LABEL;
 
 /// A cluster with the pod `shop/web-1`, whose port `http` is 8080.
 struct Scenario {
@@ -46,7 +49,11 @@ impl Scenario {
 
     fn finding(&self, protections: &Protections) -> Finding {
         let (pods, namespaces) = ([self.pod.clone()], [self.namespace.clone()]);
-        evaluate(&select(&self.policies, &pods, &namespaces), protections)
+        evaluate(
+            &select(&self.policies, &pods, &namespaces),
+            protections,
+            None,
+        )
     }
 
     /// Evaluates the pod with a protection of its port 8080 and of all others. Each has a letter
@@ -205,8 +212,9 @@ fn translated_server_passes_unless_it_is_audited_or_outdated() {
         (json!({"ports": ["http"], "rules": []}), true),
         (json!({"ports": ["admin"], "rules": [{}]}), true),
     ] {
-        let metadata = json!({"namespace": "shop", "name": "linkerd-server-p"});
-        scenario.policies.linkerd.generated = vec![json!({"metadata": metadata, "spec": spec})];
+        let labels = json!({GENERATED_LABEL: "linkerd"});
+        let metadata = json!({"namespace": "shop", "name": "linkerd-server-p", "labels": labels});
+        scenario.policies.linkerd.applied = vec![json!({"metadata": metadata, "spec": spec})];
         assert_eq!(scenario.is_reported(), is_reported, "{spec}");
     }
 }

@@ -232,6 +232,27 @@ fn newer_server_cannot_open_the_port_of_an_older_one() {
 }
 
 #[test]
+fn port_with_two_names_is_guarded() {
+    let with = |number: u16| {
+        let ports =
+            format!("{{name: http, containerPort: 80}}, {{name: admin, containerPort: {number}}}");
+        let first = "{name: a, image: a, ports: [{name: http, containerPort: 79}]}";
+        let containers = format!("containers: [{first}, {{name: b, image: b, ports: [{ports}]}}]");
+        run(&[
+            server(""),
+            object(
+                "Server",
+                "admin",
+                "podSelector: {}, port: admin, accessPolicy: all-unauthenticated",
+            ),
+            object("Pod", "web, labels: {app: web}", &containers),
+        ])
+    };
+    with(80).has("linkerd-guard-web", &format!("{WEB_SCOPE}, {DENY_ALL}"));
+    with(81).has_objects(2);
+}
+
+#[test]
 fn rate_limit_covers_the_servers_port_and_never_rises() {
     let with = |rate: u32| {
         let entry = format!("{{rate: {rate}, clientRefs: [{{kind: ServiceAccount, name: a}}]}}");

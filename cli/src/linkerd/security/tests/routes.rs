@@ -51,7 +51,8 @@ fn most_specific_match_takes_the_request() {
         for_host,
         policy("HTTPRoute", "open", &[]),
     ])
-    .admits("{to: [{paths: [/*], methods: [GET], notHosts: [a.test]}]}");
+    .admits("{to: [{paths: [/*], methods: [GET], notHosts: [a.test]}]}")
+    .differs("closed", "another letter case");
 }
 
 #[test]
