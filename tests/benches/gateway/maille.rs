@@ -5,12 +5,14 @@ use std::net::SocketAddr;
 use maille_tests::cluster::Cluster;
 use maille_tests::gateway::{
     GATEWAY, TestCertificate, gateway_spec, https_listener, listener, parent, prefix_rule,
-    unmeshed_service,
 };
 use maille_tests::mesh::{HOST, NAMESPACE, object};
 use maille_tests::ports;
 use maille_tests::sidecar::{Sidecar, SidecarSpec};
 use serde_json::{Value, json};
+
+use crate::comparison::policy::{RoutePolicy, retry_rule};
+use crate::comparison::settings::Build;
 
 /// The running gateway and its control plane.
 pub(crate) struct Maille {
@@ -21,28 +23,34 @@ pub(crate) struct Maille {
 }
 
 impl Maille {
-    /// Starts a gateway in front of a backend that has no sidecar.
+    /// Starts a gateway in front of endpoints that have no sidecar.
     pub(crate) async fn start(
+        build: &Build,
         certificate: &TestCertificate,
-        backend: SocketAddr,
+        endpoints: &[SocketAddr],
+        policy: Option<&RoutePolicy>,
     ) -> anyhow::Result<Maille> {
-        let cluster = Cluster::bootstrap(3).await?;
+        let cluster = build.start_cluster().await?;
         let (http, https) = (ports::free(), ports::free());
         let spec = gateway_spec(&[
             listener("http", "HTTP", http.port()),
             https_listener("https", https.port(), &["site"]),
         ]);
-        let objects = [
-            unmeshed_service("backend", "http", backend),
-            certificate.secret(NAMESPACE, "site"),
-            object("Gateway", GATEWAY, &spec),
-            host_route(HOST),
-        ];
+        let mut objects = backend_objects(endpoints);
+        objects.push(certificate.secret(NAMESPACE, "site"));
+        objects.push(object("Gateway", GATEWAY, &spec));
+        if let Some(policy) = policy {
+            let specs = policy.specs(&json!({"kind": "Gateway", "name": GATEWAY}), json!({}));
+            objects.extend(specs.map(|(kind, spec)| object(kind, GATEWAY, &spec)));
+            objects.push(route(HOST, &retry_rule("backend")));
+        } else {
+            objects.push(host_route(HOST));
+        }
         cluster.apply(&objects.join("\n---\n")).await?;
         let plan = SidecarSpec::gateway(NAMESPACE, GATEWAY);
         let one_worker = |config: &mut Value| config["workers"] = json!(1);
         let mut proxy = Sidecar::prepare(&cluster, plan, one_worker).await?;
-        proxy.restart().await?;
+        proxy.restart_as(&build.proxy).await?;
         proxy.ready().await?;
         Ok(Maille {
             proxy,
@@ -55,7 +63,29 @@ impl Maille {
 
 /// Builds a route that sends a host's requests to the backend. It is named after the host.
 pub(crate) fn host_route(host: &str) -> String {
-    let rules = [prefix_rule("/", "backend")];
-    let spec = json!({"parentRefs": [parent()], "hostnames": [host], "rules": rules});
+    route(host, &prefix_rule("/", "backend"))
+}
+
+fn route(host: &str, rule: &Value) -> String {
+    let spec = json!({"parentRefs": [parent()], "hostnames": [host], "rules": [rule]});
     object("HTTPRoute", host, &spec)
+}
+
+/// Builds the Service `backend`, and a Workload for each endpoint.
+fn backend_objects(endpoints: &[SocketAddr]) -> Vec<String> {
+    let labels = json!({"app": "backend"});
+    let port = json!({"name": "main", "port": 80, "targetPort": "main", "appProtocol": "http"});
+    let service = json!({"selector": labels, "ports": [port]});
+    let mut objects = vec![object("Service", "backend", &service)];
+    for (index, endpoint) in endpoints.iter().enumerate() {
+        let name = format!("backend-{index}");
+        let port = json!({"name": "main", "port": endpoint.port()});
+        let workload = json!({
+            "apiVersion": "maille.dev/v1alpha1", "kind": "Workload",
+            "metadata": {"name": name, "namespace": NAMESPACE, "labels": labels},
+            "spec": {"addresses": [endpoint.ip()], "ports": [port]},
+        });
+        objects.push(format!("{workload:#}"));
+    }
+    objects
 }

@@ -8,8 +8,8 @@ use maille_tests::gateway::{EdgeClient, EdgeConnection};
 use maille_tests::{cluster, proc_stats};
 use tokio::time::sleep;
 
+use crate::comparison::table::quantile;
 use crate::maille::{Maille, host_route};
-use crate::quantile;
 
 /// The routes that exist before the first timed apply.
 const PRESENT: usize = 3_000;

@@ -1,4 +1,4 @@
-//! The loads of the comparison, and the selection of some of them for a shorter run.
+//! The loads that profile-guided optimization trains on. `comparison::untrained` has the others.
 
 use maille_tests::load::LoadProtocol::{self, *};
 
@@ -39,11 +39,4 @@ pub(crate) const fn case(name: &'static str, kind: LoadProtocol, workers: usize)
         workers,
         rate: None,
     }
-}
-
-/// Returns whether the comma-separated list in `variable` contains `name`. An unset variable
-/// selects everything.
-pub(crate) fn is_selected(variable: &str, name: &str) -> bool {
-    let list = std::env::var(variable).ok();
-    list.is_none_or(|list| list.split(',').any(|selected| selected == name))
 }

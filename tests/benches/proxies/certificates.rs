@@ -7,6 +7,9 @@ use rcgen::{
     SanType,
 };
 
+pub(crate) const COMMON_NAME: &str = "bench.maille";
+pub(crate) const IDENTITY: &str = "spiffe://bench.maille/ns/bench/sa/bench";
+
 /// Writes `ca.pem`, `cert.pem` and `key.pem` into `directory`.
 pub(crate) fn write(directory: &Path) -> anyhow::Result<()> {
     let ca_key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
@@ -19,10 +22,11 @@ pub(crate) fn write(directory: &Path) -> anyhow::Result<()> {
     let issuer = Issuer::new(ca, ca_key);
 
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    let mut leaf = CertificateParams::new(vec!["bench.maille".to_owned()])?;
-    leaf.subject_alt_names.push(SanType::URI(
-        "spiffe://bench.maille/ns/bench/sa/bench".try_into()?,
-    ));
+    let mut leaf = CertificateParams::new(vec![COMMON_NAME.to_owned()])?;
+    leaf.distinguished_name
+        .push(DnType::CommonName, COMMON_NAME);
+    leaf.subject_alt_names
+        .push(SanType::URI(IDENTITY.try_into()?));
     let certificate = leaf.signed_by(&key, &issuer)?;
 
     std::fs::write(directory.join("ca.pem"), ca_certificate.pem())?;

@@ -17,8 +17,9 @@ use maille_tests::wait;
 use serde::{Deserialize, Serialize};
 
 use crate::cases::{Case, case};
+use crate::comparison::settings::Build;
+use crate::comparison::table::median;
 use crate::maille;
-use crate::median;
 use crate::pair::{Addresses, ProxyPair};
 
 /// Each load has one request in flight. With more, the counts would depend on how requests happen
@@ -95,8 +96,12 @@ async fn measure(
     );
     std::fs::write(&launcher, script)?;
     std::fs::set_permissions(&launcher, PermissionsExt::from_mode(0o755))?;
-    let emulated = maille::start(backend, "", Some(&launcher)).await?;
-    let native = maille::start(backend, "", None).await?;
+    let build = Build {
+        proxy: launcher,
+        ..Build::current()
+    };
+    let emulated = maille::start_build(&build, &[backend], "").await?;
+    let native = maille::start(backend, "").await?;
     let mut counts = BTreeMap::new();
     for case in CASES {
         let (mut instructions, mut calls) = (Vec::new(), Vec::new());

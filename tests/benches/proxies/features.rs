@@ -10,35 +10,21 @@ use maille_tests::issuer::TokenIssuer;
 use maille_tests::mesh::object_in;
 use serde_json::{Value, json};
 
-use crate::cases::{self, Case, is_selected};
+use crate::cases::{self, Case};
+use crate::comparison::table::median;
 use crate::maille::{self, Maille};
-use crate::median;
 use crate::pair::{Addresses, ProxyPair};
 
 const ROUNDS: usize = 41;
 const LOAD_DURATION: Duration = Duration::from_millis(200);
 
-/// Prints this build's CPU time relative to older ones, and each feature's relative to none.
+/// Prints the CPU time with each feature, relative to that without it.
 pub(crate) async fn run(directory: &Path, backend: Addresses) -> anyhow::Result<()> {
-    let baselines = std::env::var_os("BASELINE_PROXY").filter(|_| is_selected("CASES", "baseline"));
-    for binary in baselines.iter().flat_map(std::env::split_paths) {
-        println!("\nCPU relative to {}, HTTP/1 | gRPC", binary.display());
-        let current = maille::start(backend, "", None).await?;
-        let baseline = maille::start(backend, "", Some(&binary)).await?;
-        compare("this build", &current, &baseline).await?;
-    }
-    if is_selected("CASES", "features") {
-        compare_features(directory, backend).await?;
-    }
-    Ok(())
-}
-
-async fn compare_features(directory: &Path, backend: Addresses) -> anyhow::Result<()> {
     println!("\nCPU relative to a pair without the feature, HTTP/1 | gRPC");
-    let mut plain = maille::start(backend, "", None).await?;
+    let mut plain = maille::start(backend, "").await?;
 
     // An identical pair shows the precision of the method.
-    let control = maille::start(backend, "", None).await?;
+    let control = maille::start(backend, "").await?;
     compare("nothing", &control, &plain).await?;
     drop(control);
 
@@ -46,14 +32,14 @@ async fn compare_features(directory: &Path, backend: Addresses) -> anyhow::Resul
     let per_identity = json!({"key": "Identity", "requests": 1_000_000});
     let limits =
         json!({"scope": "Mesh", "total": {"requests": 1_000_000}, "perKey": [per_identity]});
-    let limited = maille::start(backend, &policy("RateLimitPolicy", limits), None).await?;
+    let limited = maille::start(backend, &policy("RateLimitPolicy", limits)).await?;
     compare("rate limit", &limited, &plain).await?;
     drop(limited);
 
     let issuer = TokenIssuer::start(directory).await?;
     let keys = issuer.call("/keys", "").await?;
     let issuers = json!({"issuers": [{"issuer": issuer.url, "audiences": ["web"], "jwks": keys}]});
-    let mut authenticated = maille::start(backend, &policy("JWTPolicy", issuers), None).await?;
+    let mut authenticated = maille::start(backend, &policy("JWTPolicy", issuers)).await?;
     // Both pairs carry the token, so that only its verification is measured.
     let token = issuer.sign("RS256", &json!({})).await?;
     authenticated.pair.token = Some(token.clone());
@@ -87,7 +73,7 @@ async fn median_ratio(pairs: [&ProxyPair; 2], case: Case) -> anyhow::Result<f64>
         // The order alternates, which cancels a drift of the machine's speed.
         for index in [round % 2, 1 - round % 2] {
             let sample = pairs[index].measure(case, LOAD_DURATION).await?;
-            cpu[index] = sample.cpu_millis;
+            cpu[index] = sample.cpu_micros;
         }
         ratios.push(cpu[0] / cpu[1]);
     }

@@ -1,25 +1,29 @@
-//! Proxy benchmark: CPU per 1,000 requests through a pair of sidecars over mTLS, alternating with
-//! pairs of a bare relay, Envoy and HAProxy in one run. It then counts instructions and system
-//! calls, and measures the optional features. Run it with `make bench ARGS=proxies`.
+//! Proxy benchmark: CPU time and latency of requests through sidecars over mTLS, alternating with a
+//! bare relay, Envoy and HAProxy in one run. It then counts instructions and system calls, and
+//! measures the optional features. Run it with `make bench ARGS=proxies`.
 //!
-//! - `BASELINE_PROXY` names older `maille-proxy` binaries, separated by `:`, to compare with.
-//! - `CASES` limits the run to some rows of the table, `counts`, `baseline` or `features`.
-//! - `PEERS` limits the peers to `envoy` or `haproxy`. The bare relay always runs.
-//! - `TRAINING` measures nothing, and only sends the loads of profile-guided optimization.
+//! [`comparison`] lists the variables. `CASES` also accepts `counts` and `features`. With
+//! `TRAINING`, the run measures nothing, and only sends the loads of profile-guided optimization.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
+use std::net::SocketAddr;
 use std::path::Path;
-use std::time::Duration;
 
 use maille_tests::backend::{self, Backend};
-use maille_tests::binaries::Binaries;
-use maille_tests::opaque;
+use maille_tests::{opaque, proc_stats};
 
-use crate::cases::{Case, is_selected};
+use crate::cases::Case;
+use crate::comparison::contender::Contender;
+use crate::comparison::policy::RoutePolicy;
+use crate::comparison::settings::{self, Build, is_case_selected, is_selected};
+use crate::comparison::table::{CPU_TITLE, LOAD_DURATION, Sample, Table, WARM_UP};
+use crate::comparison::untrained;
 use crate::pair::{Addresses, ProxyPair};
 
 mod cases;
 mod certificates;
+#[path = "../comparison/mod.rs"]
+mod comparison;
 mod counts;
 mod envoy;
 mod features;
@@ -28,12 +32,6 @@ mod maille;
 mod pair;
 mod relay;
 mod training;
-
-/// Rounds in which the pairs alternate. They are short, because the machine's speed drifts.
-const ROUNDS: usize = 9;
-const LOAD_DURATION: Duration = Duration::from_millis(500);
-/// Reopens the upstream connections that a pair has closed while the others ran.
-const WARM_UP: Duration = Duration::from_millis(50);
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> anyhow::Result<()> {
@@ -47,77 +45,129 @@ async fn main() -> anyhow::Result<()> {
     if std::env::var_os("TRAINING").is_some() {
         return training::run(backend).await;
     }
+    let mut names = untrained::case_names(false);
+    names.extend(["trained", "counts", "features"]);
+    names.extend(cases::ALL.map(|case| case.name));
+    settings::validate("CASES", &names)?;
+    settings::validate(
+        "PEERS",
+        &["relay", "envoy", "envoy-h2", "haproxy", "haproxy-h2"],
+    )?;
+    settings::print_versions("haproxy", &haproxy::program()).await?;
+    proc_stats::raise_open_files()?;
+    let directory = directory.path();
+    certificates::write(directory)?;
+
     let mut cases = cases::ALL.to_vec();
-    cases.retain(|case| is_selected("CASES", case.name));
+    cases.retain(|case| is_case_selected("trained", case.name));
     if !cases.is_empty() {
-        print_table(&cases, directory.path(), backend).await?;
+        compare_trained(&cases, directory, backend).await?;
     }
+    untrained::run(directory, &names, async |endpoints, policy| {
+        start_contenders(directory, endpoints, policy).await
+    })
+    .await?;
     if is_selected("CASES", "counts") {
-        counts::run(directory.path(), backend).await?;
+        counts::run(directory, backend).await?;
     }
-    features::run(directory.path(), backend).await
+    if is_selected("CASES", "features") {
+        features::run(directory, backend).await?;
+    }
+    Ok(())
 }
 
-async fn print_table(cases: &[Case], directory: &Path, backend: Addresses) -> anyhow::Result<()> {
-    certificates::write(directory)?;
-    let maille = maille::start(backend, "", None).await?;
-    println!(
-        "maille: ready {:.0} ms after startup, median of {} starts",
-        maille.ready_millis,
-        maille::STARTS
-    );
-    let mut pairs = vec![maille.pair, relay::start(directory, backend)?];
-    if is_selected("PEERS", "envoy") {
-        pairs.push(envoy::start(&Binaries::get().envoy(), directory, backend)?);
+async fn compare_trained(
+    cases: &[Case],
+    directory: &Path,
+    backend: Addresses,
+) -> anyhow::Result<()> {
+    let mut meshes = Vec::new();
+    for build in Build::selected() {
+        let mesh = maille::start_build(&build, &[backend], "").await?;
+        println!(
+            "{}: ready {:.0} ms after startup, median of {} starts",
+            build.name,
+            mesh.ready_millis,
+            maille::STARTS
+        );
+        meshes.push(mesh);
     }
-    if is_selected("PEERS", "haproxy") {
-        pairs.push(haproxy::start(directory, backend)?);
+    let mut peers = start_peers(directory, &[backend], None)?;
+    if is_selected("PEERS", "relay") {
+        peers.push(relay::start(directory, backend)?);
     }
+    let pairs = Vec::from_iter(meshes.iter().map(|mesh| &mesh.pair).chain(&peers));
     for pair in &pairs {
         let protocols = [cases::HTTP1, cases::GRPC, cases::TCP];
         pair.wait_until_ready(&protocols).await?;
         println!("{:<14} idle RSS {} KiB", pair.name, pair.memory()?);
     }
-    println!("\nCPU ms per 1,000 requests (requests a second), medians of {ROUNDS} rounds");
-    let names = pairs.iter().map(|pair| format!("{:>18}", pair.name));
-    let peers = pairs[1..]
-        .iter()
-        .map(|it| format!("{:>14}", format!("/ {}", it.name)));
-    println!("{:14}{}", "", String::from_iter(names.chain(peers)));
-    for case in cases {
-        print_row(&pairs, *case).await?;
+    let names = pairs.iter().map(|pair| pair.name).collect();
+    let table = Table::print_heading(&format!("Trained loads: {CPU_TITLE}"), names)?;
+    for &case in cases {
+        let measure = async |index: usize| {
+            pairs[index].measure(case, WARM_UP).await?;
+            let sample = pairs[index].measure(case, LOAD_DURATION).await?;
+            anyhow::Ok(Sample {
+                micros: sample.cpu_micros,
+                rate: sample.rate,
+            })
+        };
+        table.print_row(case.name, measure).await?;
     }
     Ok(())
 }
 
-/// Runs one load on the pairs in turn. Maille's ratio to each peer is the median of the rounds'.
-async fn print_row(pairs: &[ProxyPair], case: Case) -> anyhow::Result<()> {
-    let mut rounds = Vec::new();
-    for _ in 0..ROUNDS {
-        let mut samples = Vec::new();
-        for pair in pairs {
-            pair.measure(case, WARM_UP).await?;
-            samples.push(pair.measure(case, LOAD_DURATION).await?);
+/// Starts the contenders of the untrained loads. The bare relay has no load balancing or policy.
+async fn start_contenders(
+    directory: &Path,
+    endpoints: &[SocketAddr],
+    policy: Option<&RoutePolicy>,
+) -> anyhow::Result<Vec<Contender>> {
+    let backends = Vec::from_iter(endpoints.iter().map(|&address| Addresses {
+        http1: address,
+        grpc: address,
+        tcp: address,
+    }));
+    let policies = policy.map(maille::policy_objects).unwrap_or_default();
+    let mut contenders = Vec::new();
+    for build in Build::selected() {
+        let mesh = maille::start_build(&build, &backends, &policies).await?;
+        contenders.push(mesh.pair.into_contender((mesh.sidecars, mesh.cluster)));
+    }
+    let peers = start_peers(directory, &backends, policy)?;
+    contenders.extend(peers.into_iter().map(|pair| pair.into_contender(())));
+    Ok(contenders)
+}
+
+/// Starts each peer with and without HTTP/2 between its sidecars, since either may be faster.
+fn start_peers(
+    directory: &Path,
+    backends: &[Addresses],
+    policy: Option<&RoutePolicy>,
+) -> anyhow::Result<Vec<ProxyPair>> {
+    let mut pairs = Vec::new();
+    for (name, multiplexes) in [("haproxy", false), ("haproxy-h2", true)] {
+        if is_selected("PEERS", name) {
+            pairs.push(haproxy::start(
+                name,
+                multiplexes,
+                directory,
+                backends,
+                policy,
+            )?);
         }
-        rounds.push(samples);
     }
-    let cells = (0..pairs.len()).map(|pair| {
-        let cpu = median(rounds.iter().map(|round| round[pair].cpu_millis));
-        let rate = median(rounds.iter().map(|round| round[pair].rate));
-        format!("{:>18}", format!("{cpu:.1} ({rate:.0})"))
-    });
-    let ratios = (1..pairs.len()).map(|peer| {
-        let ratios = rounds
-            .iter()
-            .map(|it| it[0].cpu_millis / it[peer].cpu_millis);
-        format!("{:>14.2}", median(ratios))
-    });
-    println!("{:14}{}", case.name, String::from_iter(cells.chain(ratios)));
-    Ok(())
-}
-
-fn median(values: impl IntoIterator<Item = f64>) -> f64 {
-    let mut values = Vec::from_iter(values);
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
+    for (name, multiplexes) in [("envoy", false), ("envoy-h2", true)] {
+        if is_selected("PEERS", name) {
+            pairs.push(envoy::start(
+                name,
+                multiplexes,
+                directory,
+                backends,
+                policy,
+            )?);
+        }
+    }
+    Ok(pairs)
 }

@@ -1,4 +1,4 @@
-//! Two proxy processes with mTLS between them, and their CPU and memory use.
+//! The sidecars of a client and its servers, with mTLS between them, and their CPU and memory use.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -6,11 +6,13 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
+use maille_tests::gateway::{EdgeClient, HttpVersion};
 use maille_tests::load::Load;
 use maille_tests::load::LoadProtocol::{Grpc, TcpBulk, TcpEcho};
 use maille_tests::{ports, proc_stats};
 
 use crate::cases::Case;
+use crate::comparison::contender::Contender;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -41,10 +43,53 @@ impl Addresses {
     }
 }
 
+/// One sidecar of a peer.
+pub(crate) struct Hop {
+    pub(crate) is_client: bool,
+    /// Whether HTTP/1 requests travel over HTTP/2 between sidecars, as in Maille.
+    pub(crate) multiplexes: bool,
+    listen: Addresses,
+    upstreams: Vec<Addresses>,
+}
+
+impl Hop {
+    /// Returns a server's sidecar for each backend, and then the client's.
+    pub(crate) fn between(entry: Addresses, backends: &[Addresses], multiplexes: bool) -> Vec<Hop> {
+        let mut hops = Vec::from_iter(backends.iter().map(|backend| Hop {
+            is_client: false,
+            multiplexes,
+            listen: Addresses::free(),
+            upstreams: vec![*backend],
+        }));
+        let upstreams = hops.iter().map(|server| server.listen).collect();
+        hops.push(Hop {
+            is_client: true,
+            multiplexes,
+            listen: entry,
+            upstreams,
+        });
+        hops
+    }
+
+    /// Returns whether a protocol uses HTTP/2 between sidecars.
+    pub(crate) fn has_http2_link(&self, protocol: &str) -> bool {
+        protocol == "grpc" || (protocol == "http1" && self.multiplexes)
+    }
+
+    /// Returns each protocol's name, listen address and upstream addresses.
+    pub(crate) fn protocols(&self) -> [(&'static str, SocketAddr, Vec<SocketAddr>); 3] {
+        std::array::from_fn(|index| {
+            let (name, listen) = self.listen.named()[index];
+            let upstreams = self.upstreams.iter().map(|it| it.named()[index].1);
+            (name, listen, upstreams.collect())
+        })
+    }
+}
+
 /// One measurement of one pair under one load.
-pub(crate) struct Sample {
-    /// CPU time per 1,000 requests.
-    pub(crate) cpu_millis: f64,
+pub(crate) struct PairSample {
+    /// CPU time per request.
+    pub(crate) cpu_micros: f64,
     pub(crate) rate: f64,
     pub(crate) requests: u64,
 }
@@ -87,8 +132,24 @@ impl ProxyPair {
         self.pids.push(pid);
     }
 
+    /// Converts the pair for the untrained loads. `owner` keeps its tracked processes running.
+    pub(crate) fn into_contender(self, owner: impl std::any::Any) -> Contender {
+        Contender {
+            name: self.name,
+            http1: EdgeClient::http(self.entry.http1),
+            http2: EdgeClient::http(self.entry.grpc).with_version(HttpVersion::Http2),
+            pids: self.pids.clone(),
+            supports_jwt: true,
+            _processes: Box::new((self, owner)),
+        }
+    }
+
     /// Sends a load. Fails unless all its requests succeed.
-    pub(crate) async fn measure(&self, case: Case, duration: Duration) -> anyhow::Result<Sample> {
+    pub(crate) async fn measure(
+        &self,
+        case: Case,
+        duration: Duration,
+    ) -> anyhow::Result<PairSample> {
         let load = Load {
             kind: case.kind,
             workers: case.workers,
@@ -113,8 +174,8 @@ impl ProxyPair {
             report.failed,
             report.failed + report.succeeded
         );
-        Ok(Sample {
-            cpu_millis: spent.as_secs_f64() * 1e6 / report.succeeded as f64,
+        Ok(PairSample {
+            cpu_micros: spent.as_secs_f64() * 1e6 / report.succeeded as f64,
             rate: report.rate(),
             requests: report.succeeded,
         })

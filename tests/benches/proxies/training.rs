@@ -1,5 +1,6 @@
 //! The loads from which `cli/packaging/pgo` records a profile. The compiler optimizes all other
-//! code for size, so the loads cover the gateway too.
+//! code for size, so the loads cover the gateway too. They must not include those of
+//! `comparison::untrained`.
 
 use std::time::{Duration, Instant};
 
@@ -25,7 +26,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends every load through a pair of sidecars, and HTTPS requests through a gateway.
 pub(crate) async fn run(backend: Addresses) -> anyhow::Result<()> {
-    let maille = maille::start(backend, "", None).await?;
+    let maille = maille::start(backend, "").await?;
     maille.pair.wait_until_ready(&cases::ALL).await?;
     for case in cases::ALL {
         maille.pair.measure(case, LOAD_DURATION).await?;
