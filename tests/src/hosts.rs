@@ -2,8 +2,12 @@
 //! guide. The test's own namespace runs the controller, and is a client outside the mesh.
 
 mod isolation;
+mod link;
+mod pair;
 
 pub use isolation::run_in_netns;
+pub use link::WideAreaLink;
+pub use pair::{Bulk, HostPair, Transfer, Via};
 
 use std::fs::File;
 use std::net::{IpAddr, SocketAddr};

@@ -22,6 +22,14 @@ pub fn cpu(pid: u32) -> anyhow::Result<Duration> {
     Ok(Duration::from_nanos(total))
 }
 
+/// Returns the CPU seconds of a process's main thread, and of its other threads. Fails if it has
+/// exited.
+pub fn split_cpu(pid: u32) -> anyhow::Result<[f64; 2]> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/schedstat"))?;
+    let main = Duration::from_nanos(text.split(' ').next().unwrap_or("0").parse()?);
+    Ok([main, cpu(pid)?.saturating_sub(main)].map(|it| it.as_secs_f64()))
+}
+
 /// Returns the CPU time of live processes and their reaped children, by program name. Needs
 /// `/proc`.
 pub fn cpu_by_program() -> anyhow::Result<BTreeMap<String, Duration>> {

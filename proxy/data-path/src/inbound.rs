@@ -21,7 +21,7 @@ pub use demux::InboundDemux;
 pub use kubelet::KubeletProbes;
 
 use crate::auth::{Authenticator, AuthorizerClient};
-use crate::shared::{WorkerContext, accept_all};
+use crate::shared::WorkerContext;
 use futures_util::future::BoxFuture;
 use port::ClientCache;
 use proxy_core::config::ClientAddress;
@@ -164,9 +164,10 @@ impl Inbound {
     /// Serves the connections of `listener` until the drain begins.
     pub fn run(self: Arc<Self>, listener: TcpListener) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            let acceptors = &self.shared.acceptors;
             let (tasks, drain) = (self.shared.tasks.clone(), self.shared.drain.clone());
             let (inbound, draining) = (self.clone(), drain.started());
-            let accepting = accept_all(tasks, drain, &listener, move |stream, client| {
+            let accepting = acceptors.accept_all(tasks, drain, &listener, move |stream, client| {
                 inbound.clone().serve(stream, client)
             });
             tokio::select! {

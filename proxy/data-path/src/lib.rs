@@ -5,6 +5,7 @@
 
 pub mod rate_limit;
 pub mod balance;
+pub mod accept;
 pub mod shared;
 pub(crate) mod router;
 pub mod span_export;

@@ -15,7 +15,7 @@ pub use source_workload::SourceResolver;
 pub use uid_map::UidMap;
 
 use crate::router::{RESOLVE_TIMEOUT, Router};
-use crate::shared::{WorkerContext, accept_all};
+use crate::shared::WorkerContext;
 use futures_util::future::BoxFuture;
 use listeners::BindingCache;
 use parking_lot::Mutex;
@@ -81,12 +81,14 @@ impl Outbound {
     /// workload still runs.
     pub fn run(self: Arc<Self>, listener: TcpListener) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            let acceptors = &self.shared.acceptors;
             let (tasks, drain) = (self.shared.tasks.clone(), self.shared.drain.clone());
             let outbound = self.clone();
-            accept_all(tasks, drain, &listener, move |stream, _| {
-                outbound.clone().serve(stream)
-            })
-            .await;
+            acceptors
+                .accept_all(tasks, drain, &listener, move |stream, _| {
+                    outbound.clone().serve(stream)
+                })
+                .await;
         })
     }
 

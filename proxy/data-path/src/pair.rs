@@ -118,6 +118,7 @@ impl TestProxy {
             upstreams: Upstreams::default(),
         };
         let shared = WorkerContext {
+            acceptors: Default::default(),
             resolver: Arc::new(resolver),
             tls_context: mesh,
             metrics: metrics.clone(),

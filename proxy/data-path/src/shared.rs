@@ -1,8 +1,8 @@
 //! State that the inbound and outbound data paths share.
 
+use crate::accept::Acceptors;
 use crate::balance::Affinities;
 use crate::rate_limit::RateLimiter;
-use futures_util::FutureExt;
 use proxy_core::config::HttpLimits;
 use proxy_core::telemetry::access_log::AccessLog;
 use proxy_core::telemetry::metrics::{Direction, Metrics};
@@ -18,9 +18,7 @@ use proxy_wire::http::{Handler, SharedSlots};
 use proxy_wire::tcp::Stream;
 use proxy_wire::tls::{ClientKeys, TlsContext};
 use proxy_wire::transport;
-use std::net::SocketAddr;
 use std::sync::Arc;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 /// The data path's state for one worker. Cheap to clone.
@@ -46,6 +44,8 @@ pub struct WorkerContext {
     pub tasks: Tasks,
     /// Tracks in-flight work for graceful shutdown.
     pub drain: Drain,
+    /// The accept loops of all workers.
+    pub acceptors: Acceptors,
     /// The workload's queue of finished spans.
     pub spans: SpanQueue,
     /// Limits on HTTP messages and streams.
@@ -63,6 +63,8 @@ pub struct ProcessContext {
     pub tasks: Tasks,
     /// Tracks in-flight work for graceful shutdown.
     pub drain: Drain,
+    /// The accept loops of all workers.
+    pub acceptors: Acceptors,
 }
 
 impl WorkerContext {
@@ -119,23 +121,5 @@ impl WorkerContext {
         Box::pin(http::serve_http2(
             io, client, capacity, work, shutdown, handler,
         ))
-    }
-}
-
-/// Spawns `serve` for each connection and the address of its client, for as long as it is polled.
-/// After a reset, the socket no longer knows that address, but its bytes can still be read.
-pub(crate) async fn accept_all<F>(
-    tasks: Tasks,
-    drain: Drain,
-    listener: &TcpListener,
-    serve: impl Fn(TcpStream, SocketAddr) -> F,
-) where
-    F: Future<Output = ()> + Send + 'static,
-{
-    loop {
-        let (stream, client) = proxy_core::util::net::accept(listener).await;
-        let work = drain.guard();
-        // An async block would double the size of the connection's future.
-        tasks.spawn(serve(stream, client).map(move |()| drop(work)));
     }
 }

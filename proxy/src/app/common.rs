@@ -150,6 +150,7 @@ impl Components {
             resolvers,
             &self.config.virtual_ranges,
             ProcessContext {
+                acceptors: Default::default(),
                 metrics: self.metrics.clone(),
                 tasks: self.tasks.clone(),
                 drain: drain.clone(),

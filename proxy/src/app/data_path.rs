@@ -15,6 +15,7 @@ use proxy_core::util::drain::Drain;
 use proxy_core::util::handover::{Handover, PortScope};
 use proxy_core::util::log_throttle::LogThrottle;
 use proxy_core::util::supervise::{ReadinessGuard, Tasks};
+use proxy_data_path::accept::Acceptors;
 use proxy_data_path::auth::subscribe_to_authorizers;
 use proxy_data_path::balance::Affinities;
 use proxy_data_path::inbound;
@@ -47,6 +48,7 @@ pub(super) struct DataPath {
     access_log: AccessLog,
     tasks: Tasks,
     handover: Handover,
+    acceptors: Acceptors,
 }
 
 /// The workloads whose connections the sidecar handles.
@@ -142,6 +144,7 @@ impl DataPath {
             access_log: AccessLog::new(&components.metrics, &components.tasks, node_workload),
             tasks: components.tasks.clone(),
             handover: components.handover.clone(),
+            acceptors: Acceptors::default(),
         })
     }
 
@@ -241,6 +244,7 @@ impl DataPath {
                     self.follow_upstreams(outbound.clone(), Some(pending));
                 }
                 let process = ProcessContext {
+                    acceptors: self.acceptors.clone(),
                     metrics: self.metrics.clone(),
                     tasks: self.tasks.clone(),
                     drain: drain.clone(),
@@ -274,6 +278,7 @@ impl DataPath {
             access_log: self.access_log.clone(),
             tasks: workload.tasks.clone(),
             drain: drain.clone(),
+            acceptors: self.acceptors.clone(),
             spans: workload.spans.clone(),
             limits,
             // Not shared between the directions: inbound requests wait for outbound ones.

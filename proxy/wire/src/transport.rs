@@ -15,6 +15,8 @@
 
 mod addresses;
 mod batch;
+mod bulk;
+mod placement;
 mod closing;
 mod connection;
 mod driver;
@@ -45,6 +47,7 @@ pub(crate) use liveness::Silence;
 #[cfg(any(test, feature = "testing"))]
 pub use path_repair::check_repair;
 pub use peer::{Listing, TcpPath};
+pub(crate) use pool::MAX_LEASE_ATTEMPTS;
 pub use pool::{Dial, DialError, Http2Pool};
 pub use receive::RecvBody;
 pub(crate) use send::{SendBody, SendBodyError};

@@ -13,7 +13,8 @@ use hyper_util::server::conn::auto;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// The path whose response is [`LARGE_BODY`].
+/// The path whose response is [`LARGE_BODY`]. A number as the query repeats it, and the response
+/// is then chunked if the request has `x-chunked`.
 pub const LARGE_PATH: &str = "/large";
 /// The payload of a large response, and of one write of a bulk transfer.
 pub static LARGE_BODY: [u8; 64 * 1024] = [0; 64 * 1024];
@@ -105,6 +106,19 @@ async fn handle(
     if head.uri == LARGE_PATH {
         let body = Full::new(Bytes::from_static(&LARGE_BODY));
         return Ok(Response::new(body.boxed()));
+    }
+    if head.uri.path() == LARGE_PATH
+        && let Some(Ok(count)) = head.uri.query().map(str::parse::<usize>)
+    {
+        let frames = (0..count).map(|_| Ok(Frame::data(Bytes::from_static(&LARGE_BODY))));
+        let mut response = Response::new(StreamBody::new(tokio_stream::iter(frames)).boxed());
+        let length = count * LARGE_BODY.len();
+        if !head.headers.contains_key("x-chunked") {
+            response
+                .headers_mut()
+                .insert("content-length", length.into());
+        }
+        return Ok(response);
     }
     let grpc = head
         .headers

@@ -4,6 +4,7 @@ mod application_ports;
 mod by_address;
 mod combinations;
 mod full_tier;
+mod links;
 
 use std::net::SocketAddr;
 use std::time::Duration;

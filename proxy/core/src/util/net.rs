@@ -15,7 +15,7 @@ pub use listening::other_user_listens;
 pub use prefixed::Prefixed;
 pub use redirected::{has_virtual_routes, is_local, is_redirected, source_address};
 pub use service_manager::{ServiceManager, notify_ready};
-pub use sock_diag::{SockDiag, SocketOwner, is_trusted_uid, retransmissions};
+pub use sock_diag::{SockDiag, SocketOwner, is_trusted_uid, min_round_trip, retransmissions};
 pub use transparent::{TransparentSockets, acquire_capability, drop_capability, is_transparent};
 
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};

@@ -1,7 +1,7 @@
 //! Inbound demultiplexer for a multi-workload host: dispatches each connection by its target port.
 
 use super::{ConnectionAddrs, Inbound, InboundKind, mesh};
-use crate::shared::{ProcessContext, accept_all};
+use crate::shared::ProcessContext;
 use futures_util::future::BoxFuture;
 use proxy_core::telemetry::metrics::Direction;
 use proxy_core::util::net;
@@ -47,9 +47,10 @@ impl InboundDemux {
     /// Serves the connections of `listener` until the drain begins.
     pub fn run(self: Arc<Self>, listener: TcpListener) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            let acceptors = &self.process.acceptors;
             let (tasks, drain) = (self.process.tasks.clone(), self.process.drain.clone());
             let (demux, draining) = (self.clone(), drain.started());
-            let accepting = accept_all(tasks, drain, &listener, move |stream, client| {
+            let accepting = acceptors.accept_all(tasks, drain, &listener, move |stream, client| {
                 demux.clone().serve(stream, client)
             });
             tokio::select! {

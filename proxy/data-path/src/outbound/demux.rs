@@ -1,7 +1,7 @@
 //! Outbound demultiplexer for a multi-workload host: dispatches each connection by its owner's UID.
 
 use super::{Outbound, SourceResolver};
-use crate::shared::{ProcessContext, accept_all};
+use crate::shared::ProcessContext;
 use futures_util::future::BoxFuture;
 use proxy_core::util::net;
 use std::sync::Arc;
@@ -34,12 +34,14 @@ impl OutboundDemux {
     /// workloads still run.
     pub fn run(self: Arc<Self>, listener: TcpListener) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            let acceptors = &self.process.acceptors;
             let (tasks, drain) = (self.process.tasks.clone(), self.process.drain.clone());
             let demux = self.clone();
-            accept_all(tasks, drain, &listener, move |stream, _| {
-                demux.clone().serve(stream)
-            })
-            .await;
+            acceptors
+                .accept_all(tasks, drain, &listener, move |stream, _| {
+                    demux.clone().serve(stream)
+                })
+                .await;
         })
     }
 

@@ -95,15 +95,16 @@ impl Outbound {
         let (target, current_target) = watch::channel(upstream.target.clone());
         let (outbound, closed, handover) = (self.clone(), closing.clone(), handover.clone());
         self.shared.tasks.spawn(async move {
-            let serve = |stream, _| {
+            let shared = outbound.shared.clone();
+            let serve = move |stream, _| {
                 outbound
                     .clone()
                     .serve_explicit(stream, current_target.borrow().clone())
             };
-            let shared = &outbound.shared;
             let accept = |listener| {
                 let (tasks, drain) = (shared.tasks.clone(), shared.drain.clone());
-                handover.while_active(crate::shared::accept_all(tasks, drain, listener, serve))
+                let serve = serve.clone();
+                handover.while_active(shared.acceptors.accept_all(tasks, drain, listener, serve))
             };
             let accepting = join_all(listeners.iter().map(accept));
             closed.run_until_cancelled(accepting).await;

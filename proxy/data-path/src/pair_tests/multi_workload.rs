@@ -42,6 +42,7 @@ impl Host {
         let mesh = listener.local_addr().unwrap();
         let (tasks, _) = supervise::tasks();
         let process = ProcessContext {
+            acceptors: Default::default(),
             metrics: Metrics::new(),
             tasks: tasks.clone(),
             drain: Drain::default(),

@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::pair::{ProxyPair, endpoint};
-use crate::shared::accept_all;
 use proxy_core::testing::LogCapture;
 use proxy_core::testing::apps::{self, TEST_TIMEOUT, echo_server, eventually, get, send_raw};
 use proxy_core::testing::{CLIENT, SERVER, free_address, listener};
@@ -42,7 +41,8 @@ pub(super) async fn redirected(pair: &ProxyPair, application: SocketAddr) -> Soc
             .clone()
             .serve_redirected(stream, client, application)
     };
-    tokio::spawn(async move { accept_all(tasks, drain, &listener, serve).await });
+    let acceptors = pair.server.shared.acceptors.clone();
+    tokio::spawn(async move { acceptors.accept_all(tasks, drain, &listener, serve).await });
     address
 }
 

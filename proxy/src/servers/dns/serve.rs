@@ -71,6 +71,7 @@ pub(crate) fn start(
         metrics,
         tasks,
         drain,
+        ..
     } = &process;
     let server = DnsServer {
         clients: clients.into(),

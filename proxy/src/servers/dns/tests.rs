@@ -287,6 +287,7 @@ async fn serve_redirected(
         required: true,
     }];
     let process = ProcessContext {
+        acceptors: Default::default(),
         metrics: Metrics::new(),
         tasks: tasks.clone(),
         drain: Default::default(),

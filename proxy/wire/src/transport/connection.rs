@@ -1,11 +1,13 @@
 //! The client side of one HTTP/2 connection.
 
 use super::batch::batch_writes;
+use super::bulk::{BulkTransfers, StreamMeter};
 use super::driver::Driver;
 use super::flow_control::{MESH_WINDOWS, UnreadBytes, WindowTuner};
 use super::keepalive::{ClientPings, PingWatch};
 use super::liveness::{Activity, Silence};
 use super::peer::Peer;
+use super::placement::ConnectionUsage;
 use super::receive::RecvBody;
 use super::{
     CONNECTION_WINDOW, IDLE_TIMEOUT, MAX_APPLICATION_FRAME_SIZE, MAX_FRAME_SIZE, MAX_STREAMS,
@@ -21,7 +23,7 @@ use proxy_core::util::supervise::Tasks;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, SemaphorePermit};
 use tokio::time::Instant;
 
 /// The stream limit until the server's SETTINGS arrive. A server refuses streams over its limit,
@@ -51,6 +53,10 @@ pub struct Connection {
     waiting: AtomicU32,
     /// Set if the server is an endpoint's sidecar.
     pub(super) peer: OnceLock<Peer>,
+    /// Set if that sidecar is distant.
+    pub(super) bulk: OnceLock<Arc<BulkTransfers>>,
+    /// Counts an optional connection against its limit, until its driver exits.
+    pub(super) permit: Mutex<Option<SemaphorePermit<'static>>>,
 }
 
 #[derive(Debug)]
@@ -60,6 +66,9 @@ struct LoadState {
     closed: bool,
     /// No stream may be opened until the server responds again.
     silence: Option<Silence>,
+    silent_since: Option<Instant>,
+    /// The last tick before which the server had sent data.
+    received_at: Instant,
     idle_since: Instant,
     clients: PingWatch,
 }
@@ -75,6 +84,7 @@ struct Reads {
 #[derive(Debug)]
 pub struct StreamLease {
     connection: Arc<Connection>,
+    pub(crate) meter: StreamMeter,
 }
 
 impl Connection {
@@ -123,6 +133,8 @@ impl Connection {
                 streams: 0,
                 closed: false,
                 silence: None,
+                silent_since: None,
+                received_at: Instant::now(),
                 idle_since: Instant::now(),
                 clients: PingWatch::default(),
             }),
@@ -131,6 +143,8 @@ impl Connection {
             silence: Notify::new(),
             waiting: AtomicU32::new(0),
             peer: OnceLock::new(),
+            bulk: OnceLock::new(),
+            permit: Mutex::default(),
         });
         let driver = Driver::new(http2, Arc::downgrade(&connection), server, windows);
         tasks.spawn(driver.run(flusher));
@@ -140,20 +154,37 @@ impl Connection {
     /// Reserves a stream, unless the connection is full, closing or unresponsive.
     pub(crate) fn lease(self: &Arc<Self>) -> Option<StreamLease> {
         let mut state = self.state();
-        let limit = usize::try_from(MAX_STREAMS)
-            .unwrap_or(usize::MAX)
-            .min(self.send.current_max_send_streams());
-        let is_full = usize::try_from(state.streams).unwrap_or(usize::MAX) >= limit;
-        // A read makes the connection usable again before the next tick.
-        let is_silent = state.silence.is_some() && !self.reads.received.load(Ordering::Relaxed);
-        if state.closed || is_full || is_silent {
+        if !self.accepts_streams(&state) {
             return None;
         }
         state.streams += 1;
         self.reads.awaits_server.store(true, Ordering::Relaxed);
         Some(StreamLease {
             connection: self.clone(),
+            meter: self.bulk.get().map(StreamMeter::new).unwrap_or_default(),
         })
+    }
+
+    fn accepts_streams(&self, state: &LoadState) -> bool {
+        let limit = usize::try_from(MAX_STREAMS)
+            .unwrap_or(usize::MAX)
+            .min(self.send.current_max_send_streams());
+        let is_full = usize::try_from(state.streams).unwrap_or(usize::MAX) >= limit;
+        // A read makes the connection usable again before the next tick.
+        let is_silent = state.silence.is_some() && !self.reads.received.load(Ordering::Relaxed);
+        !(state.closed || is_full || is_silent)
+    }
+
+    pub(super) fn usage(&self, now: Instant) -> ConnectionUsage {
+        let state = self.state();
+        let has_received = self.reads.received.load(Ordering::Relaxed);
+        ConnectionUsage {
+            accepts_streams: self.accepts_streams(&state),
+            streams: state.streams,
+            has_bulk: self.bulk.get().is_some_and(|it| it.is_active(now)),
+            received_at: if has_received { now } else { state.received_at },
+            silent_since: state.silent_since.filter(|_| !has_received),
+        }
     }
 
     /// Stops new streams from being opened. Existing streams continue.
@@ -182,8 +213,12 @@ impl Connection {
     pub(super) fn take_activity(&self) -> Activity {
         let mut state = self.state();
         let awaits_sidecar = self.peer.get().is_some() && self.waiting.load(Ordering::Relaxed) > 0;
+        let received = self.reads.received.swap(false, Ordering::Relaxed);
+        if received {
+            state.received_at = Instant::now();
+        }
         Activity {
-            received: self.reads.received.swap(false, Ordering::Relaxed),
+            received,
             awaits_server: awaits_sidecar || self.reads.awaits_server.load(Ordering::Relaxed),
             is_remote: self.peer.get().is_some_and(|it| it.is_remote),
             client_pinged: state.clients.take_pinged() && state.streams > 0,
@@ -191,7 +226,10 @@ impl Connection {
     }
 
     pub(super) fn set_silence(&self, silence: Option<Silence>) {
-        self.state().silence = silence;
+        let mut state = self.state();
+        state.silence = silence;
+        state.silent_since = silence.map(|_| state.silent_since.unwrap_or_else(Instant::now));
+        drop(state);
         if silence.is_some() {
             self.silence.notify_waiters();
         }
@@ -210,7 +248,9 @@ impl StreamLease {
 
     /// Wraps the receiving half of the opened stream.
     pub(crate) fn receive(&self, stream: RecvStream) -> RecvBody {
-        RecvBody::new(stream, &self.connection.unread)
+        let mut body = RecvBody::new(stream, &self.connection.unread);
+        body.meter = self.meter.clone();
+        body
     }
 
     /// Returns the kind of server.

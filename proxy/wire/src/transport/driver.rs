@@ -32,6 +32,7 @@ impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         if let Some(connection) = self.0.upgrade() {
             connection.close();
+            *connection.permit.lock() = None;
         }
     }
 }

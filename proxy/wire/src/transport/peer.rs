@@ -1,13 +1,17 @@
-//! What a proxy can learn about a silent peer: from TCP, and from the control plane.
+//! What a proxy can learn about a peer: from TCP, and from the control plane.
 
 use crate::tls::AbortableSocket;
 use proxy_core::util::net;
 use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The retransmissions that mark a host as unreachable. A single one may follow an ordinary loss.
 const UNREACHABLE_AFTER: u8 = 2;
+/// The round-trip time of a distant peer. Within a region, queues drain and losses are repaired
+/// quickly, so more connections would only cost memory and batching.
+const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(5);
 
 /// An endpoint's entry in the current configuration.
 pub trait Listing: Debug + Send + Sync {
@@ -39,6 +43,11 @@ impl TcpPath {
             local: socket.local_addr().ok()?,
             remote: socket.peer_addr().ok()?,
         })
+    }
+
+    /// Returns whether the other host is far away. False if that is unknown.
+    pub(super) fn is_distant(self) -> bool {
+        net::min_round_trip(self.local, self.remote) >= Some(DISTANT_ROUND_TRIP)
     }
 
     /// Returns whether the other host has stopped acknowledging packets. False if that is unknown.

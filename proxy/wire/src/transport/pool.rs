@@ -1,10 +1,11 @@
 //! The HTTP/2 connection pool for one address. Connections open on demand and are shared by all
-//! streams.
+//! streams. A distant sidecar gets several, among which `placement` chooses.
 
 use super::connection::{Connection, ServerKind, StreamLease};
 use super::connector::{ConnectionLifetime, MtlsConnector};
 use super::external::{ExternalConnector, ExternalStream};
 use super::peer::{Peer, TcpPath};
+use super::placement::{StreamUse, place};
 use crate::tls::{Revision, TlsError};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -16,11 +17,24 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::Instant;
 
 /// The pool size limit. At 256 streams each, this is more WebSockets than a worker can carry.
 const MAX_CONNECTIONS: usize = 1_024;
+/// The pool size up to which connections are added only to keep streams apart.
+const MAX_SPREAD: usize = 8;
+/// The limit on such connections in the process, including retired ones that still have streams.
+/// Each has its own flow control window.
+const MAX_TOTAL_SPREAD: usize = 64;
+static SPREAD_BUDGET: Semaphore = Semaphore::const_new(MAX_TOTAL_SPREAD);
+/// The interval between failed attempts to add such a connection.
+const SPREAD_BACKOFF: Duration = Duration::from_secs(5);
+/// How long a tunnel waits for such a connection: three round trips between continents.
+const SPREAD_TIMEOUT: Duration = Duration::from_millis(500);
+/// The connections that a stream tries. After a server's GOAWAY, each turns out to be closing.
+pub(crate) const MAX_LEASE_ATTEMPTS: usize = MAX_SPREAD + 3;
+
 /// An error in opening a stream.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum DialError {
@@ -70,6 +84,9 @@ pub struct Http2Pool {
     connections: Mutex<Vec<PoolEntry>>,
     /// Serializes connection attempts, and holds the time and error of the last one if it failed.
     connect_lock: Arc<tokio::sync::Mutex<Option<(Instant, DialError)>>>,
+    /// Held while a connection is added to keep streams apart, and during the backoff. A stream
+    /// without any connection does not wait for it. True if the last attempt failed.
+    spread_lock: Arc<tokio::sync::Mutex<bool>>,
     /// Whether the last connection attempt reached a sidecar with the current protocol revision.
     is_current_sidecar: AtomicBool,
 }
@@ -125,6 +142,7 @@ impl Http2Pool {
             tasks,
             connections: Mutex::default(),
             connect_lock: Arc::default(),
+            spread_lock: Arc::default(),
             is_current_sidecar: AtomicBool::new(false),
         })
     }
@@ -145,17 +163,67 @@ impl Http2Pool {
         self: &Arc<Self>,
         timeout: Duration,
     ) -> Result<StreamLease, DialError> {
-        match self.try_lease() {
+        match self.try_lease(timeout) {
             Some(lease) => Ok(lease),
             // Boxed, so that the slow path does not enlarge every request's future.
             None => Box::pin(self.lease_slow(timeout)).await,
         }
     }
 
+    /// Like [`Self::lease`], but waits briefly if the tunnel can get a connection of its own.
+    pub(crate) async fn lease_tunnel(
+        self: &Arc<Self>,
+        timeout: Duration,
+    ) -> Result<StreamLease, DialError> {
+        let mut reserved = self.reserve(StreamUse::Tunnel);
+        if matches!(reserved, Some((_, true)))
+            // Tunnels leave half of the budget to requests.
+            && SPREAD_BUDGET.available_permits() > MAX_TOTAL_SPREAD / 2
+            && let Some(opening) = self.spread(timeout)
+        {
+            drop(reserved);
+            if let Ok(Ok(lease)) = tokio::time::timeout(SPREAD_TIMEOUT.min(timeout), opening).await
+            {
+                return Ok(lease);
+            }
+            // The first choice may have been retired meanwhile.
+            reserved = self.reserve(StreamUse::Tunnel);
+        }
+        match reserved {
+            Some((lease, _)) => Ok(lease),
+            None => Box::pin(self.lease_slow(timeout)).await,
+        }
+    }
+
+    /// Adds a connection in the background, unless one is being added or there are enough. Returns
+    /// a receiver for its first stream, unless the previous attempt failed.
+    fn spread(self: &Arc<Self>, timeout: Duration) -> Option<oneshot::Receiver<StreamLease>> {
+        if self.connections().len() >= MAX_SPREAD {
+            return None;
+        }
+        let mut has_failed = self.spread_lock.clone().try_lock_owned().ok()?;
+        let permit = SPREAD_BUDGET.try_acquire().ok()?;
+        let (pool, (sender, receiver)) = (self.clone(), oneshot::channel());
+        let receiver = (!*has_failed).then_some(receiver);
+        self.tasks.spawn(async move {
+            let opened = pool.open(timeout, Some(permit)).await;
+            *has_failed = opened.is_err();
+            match opened {
+                Ok(lease) => drop(sender.send(lease)),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot add a connection; sharing the open ones");
+                    drop((pool, sender));
+                    tokio::time::sleep(SPREAD_BACKOFF).await;
+                }
+            }
+        });
+        receiver
+    }
+
     async fn lease_slow(self: &Arc<Self>, timeout: Duration) -> Result<StreamLease, DialError> {
         let started = Instant::now();
         let mut last_failure = self.connect_lock.clone().lock_owned().await;
-        if let Some(lease) = self.try_lease() {
+        if let Some(lease) = self.try_lease(timeout) {
             return Ok(lease);
         }
         // Share a failed attempt's error with its waiters, or each would dial a dead address in
@@ -168,8 +236,11 @@ impl Http2Pool {
         // The attempt outlives its caller. Otherwise, requests with a timeout shorter than a
         // handshake would never get a connection.
         self.tasks.spawn(async move {
-            let opened = pool.open(timeout).await;
+            let opened = pool.open(timeout, None).await;
             let error = opened.as_ref().err();
+            if error.is_some() {
+                pool.is_current_sidecar.store(false, Relaxed);
+            }
             *last_failure = error.map(|error| (Instant::now(), error.clone()));
             sender.send(opened).ok();
         });
@@ -177,8 +248,18 @@ impl Http2Pool {
         receiver.await.unwrap_or_else(|_| Err(gone.into()))
     }
 
-    /// Reserves a stream on an existing connection.
-    pub(crate) fn try_lease(&self) -> Option<StreamLease> {
+    /// Reserves a stream on an existing connection. If all carry bulk transfers, also opens
+    /// another for later requests, with this `timeout`.
+    pub(crate) fn try_lease(self: &Arc<Self>, timeout: Duration) -> Option<StreamLease> {
+        let (lease, is_contended) = self.reserve(StreamUse::Request)?;
+        if is_contended {
+            self.spread(timeout);
+        }
+        Some(lease)
+    }
+
+    /// Returns a stream on an existing connection, and whether a new connection would be better.
+    fn reserve(&self, stream: StreamUse) -> Option<(StreamLease, bool)> {
         let is_current = |entry: &PoolEntry| match (&self.connector, &entry.lifetime) {
             (Connector::Mtls(mtls), Some(lifetime)) => mtls.is_current(lifetime),
             _ => true,
@@ -186,16 +267,25 @@ impl Http2Pool {
         let mut connections = self.connections();
         // The open streams of an evicted connection keep it alive.
         connections.retain(|entry| !entry.connection.closed() && is_current(entry));
-        connections
-            .iter()
-            .find_map(|entry| entry.connection.lease())
+        let mut open = connections.iter().map(|entry| &entry.connection);
+        if open.clone().all(|it| it.bulk.get().is_none()) {
+            return Some((open.find_map(Connection::lease)?, false));
+        }
+        let now = Instant::now();
+        let placement = place(&Vec::from_iter(open.map(|it| it.usage(now))), stream)?;
+        let lease = connections[placement.index].connection.lease()?;
+        Some((lease, placement.is_contended))
     }
 
     fn connections(&self) -> parking_lot::MutexGuard<'_, Vec<PoolEntry>> {
         self.connections.lock()
     }
 
-    async fn open(&self, timeout: Duration) -> Result<StreamLease, DialError> {
+    async fn open(
+        &self,
+        timeout: Duration,
+        permit: Option<SemaphorePermit<'static>>,
+    ) -> Result<StreamLease, DialError> {
         if self.connections().len() >= MAX_CONNECTIONS {
             return Err(DialError::Full);
         }
@@ -226,9 +316,7 @@ impl Http2Pool {
             }
             Connector::Custom(connector) => (connector.dial(timeout).await?, None),
             Connector::Mtls(mtls) => {
-                let dialed = mtls.dial(timeout).await;
-                let (tls, lifetime) =
-                    dialed.inspect_err(|_| self.is_current_sidecar.store(false, Relaxed))?;
+                let (tls, lifetime) = mtls.dial(timeout).await?;
                 let server = mtls.server(tls.get_ref().1);
                 let is_current = server == ServerKind::Proxy(Revision::Current);
                 self.is_current_sidecar.store(is_current, Relaxed);
@@ -236,6 +324,9 @@ impl Http2Pool {
                 let opened = Connection::open(tls, server, &self.limits, &self.tasks).await;
                 let connection = opened.map_err(handshake_error(mtls.address()))?;
                 if let Some((path, listing)) = path.zip(mtls.listing()) {
+                    if path.is_distant() {
+                        connection.bulk.get_or_init(Arc::default);
+                    }
                     let is_remote = mtls.is_remote();
                     connection.peer.get_or_init(|| Peer {
                         path,
@@ -246,6 +337,7 @@ impl Http2Pool {
                 (connection, Some(lifetime))
             }
         };
+        *connection.permit.lock() = permit;
         let lease = connection.lease().ok_or(DialError::Full)?;
         self.connections().push(PoolEntry {
             connection,

@@ -1,5 +1,6 @@
 //! The receiving half of a stream as an HTTP body. Consuming data releases flow control capacity.
 
+use super::bulk::StreamMeter;
 use super::flow_control::UnreadBytes;
 use bytes::Bytes;
 use h2::RecvStream;
@@ -16,6 +17,7 @@ pub struct RecvBody {
     /// Tracks the unconsumed bytes of the connection.
     unread: Arc<UnreadBytes>,
     is_tracked: bool,
+    pub(super) meter: StreamMeter,
 }
 
 impl RecvBody {
@@ -26,6 +28,7 @@ impl RecvBody {
             data_ended: false,
             unread: unread.clone(),
             is_tracked: false,
+            meter: StreamMeter::default(),
         }
     }
 
@@ -38,6 +41,7 @@ impl RecvBody {
             return Poll::Ready(None);
         };
         let data = data?;
+        self.meter.count(data.len());
         self.stream.flow_control().release_capacity(data.len())?;
         // Most bodies are a single frame, which leaves nothing unconsumed to track.
         if !self.is_tracked && !self.stream.is_end_stream() {

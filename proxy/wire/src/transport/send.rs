@@ -1,5 +1,6 @@
 //! Sends an HTTP body on a stream, as fast as flow control allows.
 
+use super::bulk::StreamMeter;
 use super::sender::Sender;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -75,6 +76,12 @@ where
             done: false,
             failure: None,
         }
+    }
+
+    /// Counts the body's bytes with `meter`.
+    pub(crate) fn metered(mut self, meter: &StreamMeter) -> Self {
+        self.sender.meter = meter.clone();
+        self
     }
 
     /// Resets the stream if its data waits for flow control. Returns whether it has.

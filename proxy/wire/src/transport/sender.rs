@@ -3,6 +3,7 @@
 //! `h2` discards the queued frames of a stream that is reset. To deliver them before the reset,
 //! each frame holds a guard, which `h2` drops when it has written the frame.
 
+use super::bulk::StreamMeter;
 use bytes::Bytes;
 use h2::{Reason, SendStream};
 use std::task::{Context, Poll, ready};
@@ -13,6 +14,7 @@ pub(super) struct Sender {
     pub(super) stream: SendStream<Bytes>,
     /// Has one receiver for each queued frame. Most bodies are one frame, and need none.
     queued: Option<watch::Sender<()>>,
+    pub(super) meter: StreamMeter,
 }
 
 struct Guarded {
@@ -31,6 +33,7 @@ impl Sender {
         Self {
             stream,
             queued: None,
+            meter: StreamMeter::default(),
         }
     }
 
@@ -43,6 +46,7 @@ impl Sender {
         self.stream.reserve_capacity(wanted);
         let capacity = ready!(self.stream.poll_capacity(context));
         let capacity = capacity.unwrap_or_else(|| Err(Reason::CANCEL.into()))?;
+        self.meter.count(capacity.min(wanted));
         Poll::Ready(Ok(capacity.min(wanted)))
     }
 

@@ -24,8 +24,10 @@ pub struct Tunnel {
 impl Tunnel {
     /// Joins the halves of a stream. `lease` counts a stream that this proxy opened.
     pub fn new(send: SendStream<Bytes>, receiver: RecvBody, lease: Option<StreamLease>) -> Self {
+        let mut sender = Sender::new(send);
+        sender.meter = receiver.meter.clone();
         Self {
-            sender: Sender::new(send),
+            sender,
             is_finished: false,
             receiver,
             unread: Bytes::new(),

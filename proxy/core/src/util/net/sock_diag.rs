@@ -1,5 +1,5 @@
 //! Socket lookups with `sock_diag(7)`: the UID at the other end of a local connection, and the
-//! retransmissions of a connection.
+//! retransmissions and round-trip time of a connection.
 
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::OwnedFd;
+use std::time::Duration;
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const NLMSG_ERROR: u16 = 2;
@@ -25,6 +26,10 @@ const CLIENT_STATES: u32 = 1 << 1 | 1 << 2 | 1 << 4 | 1 << 5;
 const HEADER_LEN: usize = 16;
 /// The size of `struct inet_diag_msg`.
 const DIAG_MSG_LEN: usize = 72;
+/// The attribute that contains `struct tcp_info`.
+const INET_DIAG_INFO: u16 = 2;
+/// The offset of `tcpi_min_rtt` in that struct.
+const MIN_RTT_OFFSET: usize = 148;
 /// The most that the kernel returns in one read.
 const RECV_BUFFER: usize = 32 * 1024;
 
@@ -61,6 +66,7 @@ struct SocketInfo {
     inode: u32,
     /// The retransmissions or TCP probes since the peer's last acknowledgement.
     retransmissions: u8,
+    min_round_trip: Option<Duration>,
 }
 
 impl SockDiag {
@@ -129,12 +135,22 @@ impl SockDiag {
 /// Returns how often the kernel has sent a segment again without any acknowledgement. Fails if the
 /// kernel does not support the query, or has no such connection.
 pub fn retransmissions(local: SocketAddr, remote: SocketAddr) -> io::Result<u8> {
+    Ok(look_up(local, remote)?.retransmissions)
+}
+
+/// Returns a connection's lowest round-trip time, if the kernel reports it. Unlike the duration of
+/// a handshake, it does not grow with the load of either process.
+pub fn min_round_trip(local: SocketAddr, remote: SocketAddr) -> Option<Duration> {
+    look_up(local, remote).ok()?.min_round_trip
+}
+
+fn look_up(local: SocketAddr, remote: SocketAddr) -> io::Result<SocketInfo> {
     let mut netlink = NetlinkSocket {
         socket: open()?,
         sequence: 0,
     };
     let found = netlink.query(canonical(local), canonical(remote))?;
-    Ok(found.ok_or(io::ErrorKind::NotFound)?.retransmissions)
+    Ok(found.ok_or(io::ErrorKind::NotFound)?)
 }
 
 /// Returns whether `uid` is the process's own user or root, which can read the key from memory
@@ -149,7 +165,7 @@ impl NetlinkSocket {
         self.sequence = self.sequence.wrapping_add(1);
         let request = encode_request(family(remote), NLM_F_REQUEST, self.sequence, local, remote);
         send(&self.socket, &request)?;
-        let mut buffer = [0; 512];
+        let mut buffer = [0; 2_048];
         loop {
             let (_, length) = recv(&self.socket, &mut buffer, RecvFlags::DONTWAIT)?;
             for (kind, sequence, body) in messages(&buffer[..length]) {
@@ -229,8 +245,9 @@ fn encode_request(
     remote: SocketAddr,
 ) -> Vec<u8> {
     let mut body = Vec::with_capacity(HEADER_LEN + 56);
+    let extensions = u8::from(flags & NLM_F_DUMP == 0) << (INET_DIAG_INFO - 1);
     // Address family numbers are below 256.
-    body.extend([family.as_raw().to_le_bytes()[0], IPPROTO_TCP, 0, 0]);
+    body.extend([family.as_raw().to_le_bytes()[0], IPPROTO_TCP, extensions, 0]);
     body.extend(CLIENT_STATES.to_ne_bytes());
     body.extend(local.port().to_be_bytes());
     body.extend(remote.port().to_be_bytes());
@@ -282,9 +299,24 @@ fn parse_error(body: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Parses `struct inet_diag_msg`.
+/// Finds the lowest round-trip time in a socket's attributes.
+fn parse_min_round_trip(mut attributes: &[u8]) -> Option<Duration> {
+    loop {
+        let [a, b, c, d] = *attributes.first_chunk::<4>()?;
+        let length = usize::from(u16::from_ne_bytes([a, b]));
+        let value = attributes.get(4..length)?;
+        if u16::from_ne_bytes([c, d]) == INET_DIAG_INFO {
+            // The maximum means that there is no sample yet.
+            let micros = u32_at(value, MIN_RTT_OFFSET).filter(|it| *it != u32::MAX)?;
+            return Some(Duration::from_micros(micros.into()));
+        }
+        attributes = attributes.get(length.next_multiple_of(4)..)?;
+    }
+}
+
+/// Parses `struct inet_diag_msg` and its attributes.
 fn parse_socket(body: &[u8]) -> Option<SocketInfo> {
-    let body = body.get(..DIAG_MSG_LEN)?;
+    let (body, attributes) = body.split_at_checked(DIAG_MSG_LEN)?;
     let port = |at: usize| Some(u16::from_be_bytes(body.get(at..at + 2)?.try_into().ok()?));
     let address = |at: usize| {
         let bytes: [u8; 16] = body.get(at..at + 16)?.try_into().ok()?;
@@ -298,6 +330,7 @@ fn parse_socket(body: &[u8]) -> Option<SocketInfo> {
     Some(SocketInfo {
         local: SocketAddr::new(address(8)?, port(4)?),
         remote: SocketAddr::new(address(24)?, port(6)?),
+        min_round_trip: parse_min_round_trip(attributes),
         uid: u32_at(body, 64)?,
         inode: u32_at(body, 68)?,
         retransmissions: body[3],

@@ -27,9 +27,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Maximum number of connections to try, because each may turn out to be closing.
-const MAX_LEASE_ATTEMPTS: usize = 4;
-
 /// Sends a request to `peer`. `port` is the target port if the peer is a sidecar.
 ///
 /// `queue` is called before the request waits for a connection, and its result is held meanwhile.
@@ -71,6 +68,7 @@ pub async fn exchange<Q>(
         cancel
     });
     let (parts, stream) = response.into_parts();
+    lease.meter.inspect_head(&parts.headers);
     let body = Body::http2_response(lease.receive(stream), lease, upload);
     Ok(Response::from_parts(parts, body))
 }
@@ -120,7 +118,9 @@ impl H2Exchange {
             server,
             limits,
             response,
-            sending: (!is_empty).then(|| transport::SendBody::new(stream, body, Reason::CANCEL)),
+            sending: (!is_empty).then(|| {
+                transport::SendBody::new(stream, body, Reason::CANCEL).metered(&lease.meter)
+            }),
             interim,
             upgrade,
         })
@@ -164,8 +164,8 @@ async fn acquire_stream<Q>(
     timeout: Duration,
     queue: impl Fn() -> Result<Q, Failure>,
 ) -> Result<(StreamLease, SendRequest<Bytes>), Failure> {
-    for _ in 0..MAX_LEASE_ATTEMPTS {
-        let lease = match peer.try_lease() {
+    for _ in 0..transport::MAX_LEASE_ATTEMPTS {
+        let lease = match peer.try_lease(timeout) {
             Some(lease) => lease,
             None => {
                 let _queued = queue()?;

@@ -9,9 +9,6 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum number of connections to skip because they turn out to be closing.
-const MAX_LEASE_ATTEMPTS: usize = 4;
-
 /// The reason why a tunnel could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum TunnelError {
@@ -56,11 +53,11 @@ pub async fn tunnel(
 ) -> Result<Tunnel, TunnelError> {
     let mut attempts = 0;
     let (lease, mut send) = loop {
-        let lease = peer.lease(timeout).await?;
+        let lease = peer.lease_tunnel(timeout).await?;
         let mut send = lease.send();
         match poll_fn(|context| send.poll_ready(context)).await {
             Ok(()) => break (lease, send),
-            Err(error) if attempts >= MAX_LEASE_ATTEMPTS => return Err(error.into()),
+            Err(error) if attempts >= transport::MAX_LEASE_ATTEMPTS => return Err(error.into()),
             Err(_) => lease.close(),
         }
         attempts += 1;
