@@ -24,7 +24,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{Acceptor, ProducesTickets};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, CommonState, HandshakeKind, RootCertStore, ServerConfig};
+use rustls::{CipherSuite, ClientConfig, CommonState, HandshakeKind, RootCertStore, ServerConfig};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -159,7 +159,7 @@ impl TlsContext {
         peered: &BTreeMap<Arc<str>, PeeredDomain>,
         deny: Arc<DenyList>,
     ) -> Result<Self, TlsError> {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let provider = Arc::new(mesh_provider());
         let leaf = chain.first().ok_or(TlsError::Certificate(
             rustls::Error::NoCertificatesPresented,
         ))?;
@@ -306,6 +306,15 @@ pub(crate) fn sni_port(name: &str) -> Option<u16> {
     };
     let port: u16 = port.parse().ok()?;
     (port > 0).then_some(port)
+}
+
+/// Returns the default algorithms with AES-128-GCM first, as in Envoy and Go. It is faster than
+/// AES-256-GCM, and matches the strength of P-256 keys. A server follows its client's order.
+fn mesh_provider() -> CryptoProvider {
+    let mut provider = rustls::crypto::aws_lc_rs::default_provider();
+    let suites = &mut provider.cipher_suites;
+    suites.sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    provider
 }
 
 /// Creates a ticket key for one config, so that tickets do not outlive its certificate and roots.

@@ -21,6 +21,8 @@ async fn handshake(
             port,
         } = server.accept(stream).await?;
         assert_eq!((form, port), (Alpn::Native, Some(8080)));
+        let suite = tls.get_ref().1.negotiated_cipher_suite().unwrap();
+        assert_eq!(suite.suite(), CipherSuite::TLS13_AES_128_GCM_SHA256);
         tokio::io::AsyncWriteExt::write_all(&mut tls, b"x")
             .await
             .unwrap();
