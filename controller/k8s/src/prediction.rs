@@ -40,7 +40,7 @@ pub fn predict(old: &Value, new: &Value, state: &State) -> Option<State> {
         "Pod" => {
             let metadata = core::Pod::deserialize(&new).ok()?.metadata;
             batch.pods.push(Instance {
-                labels: translate::labels(&metadata),
+                labels: translate::labels(&metadata).into(),
                 ..state.mesh().instance(&translate::name(&metadata)?)?.clone()
             });
         }
@@ -221,7 +221,11 @@ mod tests {
 
     #[test]
     fn a_template_relabels_its_pods_and_keeps_their_other_labels() {
-        let labels = |labels: Value| serde_json::from_value(labels).unwrap();
+        let labels = |labels: Value| {
+            let map: std::collections::BTreeMap<String, String> =
+                serde_json::from_value(labels).unwrap();
+            controller_model::Labels::from(map)
+        };
         let pod = |name: &str, app: &str| Instance {
             labels: labels(json!({"app": app, "track": "stable", "hash": "1"})),
             source: Some(K8sSource {

@@ -10,6 +10,7 @@ mod finalize;
 mod gateway_sources;
 mod metrics;
 pub(super) mod pending;
+mod pod_list;
 pub(super) mod resource_index;
 mod session;
 mod sources;

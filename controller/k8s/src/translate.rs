@@ -240,7 +240,7 @@ pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option
         redirected_ports.filter(|ports| is_meshed && ports.len() <= MAX_REDIRECTED_PORTS_LEN);
     Some(Instance {
         addresses: addresses.iter().map(ToString::to_string).collect(),
-        labels,
+        labels: labels.into(),
         ports: ports(spec, health, mesh == MeshMode::Envoy),
         mesh: mesh as i32,
         mesh_port: if is_meshed { MESH_PORT } else { 0 },

@@ -22,6 +22,9 @@ use super::{
     state::ClientSession,
 };
 
+/// The number of instances above which [`State::replay`] omits pods from the change log.
+pub(crate) const MAX_REPLAYED_INSTANCES: usize = 5_000;
+
 impl State {
     /// Applies one proposal of the log entry `log_index`, which may hold several.
     ///
@@ -34,6 +37,20 @@ impl State {
                 .record([&before, &self.mesh], proposal, self.time_millis);
         }
         result
+    }
+
+    /// Applies a proposal again while a controller starts.
+    ///
+    /// In a large mesh, changes of pods are omitted from the change log. Recording one needs the
+    /// previous mesh, and so prevents updates in place.
+    pub fn replay(&mut self, log_index: u64, proposal: &Proposal) {
+        let is_only_pods = matches!(&proposal.command, Command::Observe(batch)
+            if batch.len() == batch.pods.len() + batch.deleted_pods.len());
+        if is_only_pods && self.mesh.instances.len() > MAX_REPLAYED_INSTANCES {
+            self.advance(log_index, proposal);
+        } else {
+            self.apply(log_index, proposal);
+        }
     }
 
     fn advance(&mut self, log_index: u64, proposal: &Proposal) -> ApplyResult {

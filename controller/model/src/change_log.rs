@@ -1,7 +1,8 @@
 //! The recent changes to the mesh, which the dashboard shows beside the traffic.
 //!
 //! They are derived while the log is applied, and are not in snapshots. A controller therefore
-//! knows those since the snapshot from which it started.
+//! knows those since the snapshot from which it started, except those that
+//! [`crate::State::replay`] omits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -54,6 +54,7 @@ pub use services::endpoint::ServiceEndpoint;
 pub use services::instance::{
     EnvoyListeners, Health, HostPort, Instance, InstancePort, MeshMode, Owner, Protocol,
 };
+pub use services::labels::Labels;
 pub use state::{Member, State};
 
 /// The feature level of an empty state, and of clients that report none.

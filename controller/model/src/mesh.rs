@@ -28,8 +28,9 @@ use super::{
     rollout::Rollout,
     security::acme::AcmeEntry,
     services::{
-        endpoint::{LabelIndex, selector_key},
+        endpoint::selector_key,
         exposure::ExposureIndex,
+        labels::{LabelIndex, LabelKey},
         vip::Vip,
     },
 };
@@ -90,9 +91,9 @@ pub struct Mesh {
     pub(super) cluster_ips: MultiMap<IpAddr, (u64, Name)>,
     /// Derived from `instances`: the pods with each address. A terminated pod may still be present
     /// when its address is reassigned.
-    pub(super) pod_ips: MultiMap<IpAddr, Name>,
+    pub(super) pod_ips: MultiMap<IpAddr, Arc<Name>>,
     /// Derived from `instances`: the registered hosts with each address.
-    pub(super) host_ips: MultiMap<IpAddr, Name>,
+    pub(super) host_ips: MultiMap<IpAddr, Arc<Name>>,
     /// Derived from `services` and `instances`.
     pub(super) exposure: ExposureIndex,
     /// The namespaces that Kubernetes manages.
@@ -102,7 +103,7 @@ pub struct Mesh {
     /// Derived from `instances` and `workloads`.
     pub(super) labels: LabelIndex,
     /// Derived from `services`: each Service under the first label of its selector.
-    pub(super) selectors: LabelIndex,
+    pub(super) selectors: MultiMap<LabelKey, String>,
     /// The policies that servers enforce around a change that moves their traffic.
     pub(super) handovers: OrdMap<Name, Arc<Handover>>,
     /// The staged change that a share of the clients sees.
@@ -328,7 +329,7 @@ impl Mesh {
         if kind == Kind::Service {
             self.unindex_service(name);
         }
-        let labels = (kind == Kind::Workload).then(|| self.merged_labels(name));
+        let labels = (kind == Kind::Workload).then(|| self.indexed_labels(name));
         let peering = (kind == Kind::Peering).then(|| self.clone());
         let existed = change(&mut self.tables);
         if let Some(before) = peering {
@@ -382,24 +383,38 @@ impl Mesh {
     }
 
     /// Stores an instance and updates the indexes.
-    pub(super) fn put_instance(&mut self, instance: Instance, changed_at: u64) {
-        let name = instance.name.clone();
-        let before = self.merged_labels(&name);
-        self.unindex_addresses(&name);
-        self.index_addresses(&instance);
+    pub(super) fn put_instance(&mut self, mut instance: Instance, changed_at: u64) {
+        let name = Arc::new(instance.name.clone());
+        let previous = self.instances.get(&instance.name).cloned();
+        let reported = previous.as_ref().map(|it| it.instance.labels.clone());
+        let mut indexed = self.with_workload_labels(&name, reported.unwrap_or_default());
+        let merged = self.with_workload_labels(&name, instance.labels.clone());
+        if merged != indexed {
+            self.labels.remove(&name, indexed);
+            indexed = self.labels.insert(&name, merged);
+        }
+        // Replicas share one copy.
+        if instance.labels == indexed {
+            instance.labels = indexed;
+        }
+        if let Some(previous) = previous {
+            self.unindex_addresses(&name, &previous.instance);
+        }
+        self.index_addresses(&name, &instance);
+        instance.shrink_to_fit();
         let entry = InstanceEntry {
             instance,
             changed_at,
         };
-        self.instances.insert(name.clone(), Arc::new(entry));
-        self.reindex_labels(&name, before);
+        self.instances.insert(Name::clone(&name), Arc::new(entry));
     }
 
     /// Removes an instance and updates the indexes.
     pub(super) fn remove_instance(&mut self, name: &Name) {
-        let before = self.merged_labels(name);
-        self.unindex_addresses(name);
-        self.instances.remove(name);
+        let before = self.indexed_labels(name);
+        if let Some((key, entry)) = self.instances.remove_with_key(name) {
+            self.unindex_addresses(&Arc::new(key), &entry.instance);
+        }
         self.reindex_labels(name, before);
     }
 }

@@ -16,6 +16,7 @@ pub(super) type MultiMap<K, V> = OrdMap<K, ValueSet<V>>;
 /// smallest tree takes almost a kilobyte. The variant depends only on the number of values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ValueSet<V: Ord> {
+    One(V),
     Few(Arc<[V]>),
     Many(OrdSet<V>),
 }
@@ -23,6 +24,7 @@ pub(crate) enum ValueSet<V: Ord> {
 impl<V: Ord + Clone> ValueSet<V> {
     pub(crate) fn len(&self) -> usize {
         match self {
+            Self::One(_) => 1,
             Self::Few(values) => values.len(),
             Self::Many(values) => values.len(),
         }
@@ -32,10 +34,23 @@ impl<V: Ord + Clone> ValueSet<V> {
         self.into_iter()
     }
 
-    fn into_tree(self) -> OrdSet<V> {
-        match self {
-            Self::Few(values) => values.iter().cloned().collect(),
-            Self::Many(values) => values,
+    /// Creates a set from at least one value.
+    fn from_sorted(mut values: Vec<V>) -> Self {
+        match values.len() {
+            1 => Self::One(values.remove(0)),
+            2..=MAX_FEW => Self::Few(values.into()),
+            _ => Self::Many(values.into_iter().collect()),
+        }
+    }
+
+    fn insert(&mut self, value: &V) {
+        let few: &[V] = match self {
+            Self::One(only) => slice::from_ref(only),
+            Self::Few(values) => values,
+            Self::Many(values) => return drop(values.insert(value.clone())),
+        };
+        if let Err(at) = few.binary_search(value) {
+            *self = Self::from_sorted([&few[..at], slice::from_ref(value), &few[at..]].concat());
         }
     }
 }
@@ -46,6 +61,7 @@ impl<'a, V: Ord> IntoIterator for &'a ValueSet<V> {
 
     fn into_iter(self) -> Self::IntoIter {
         let (few, many): (&[V], _) = match self {
+            ValueSet::One(value) => (slice::from_ref(value), None),
             ValueSet::Few(values) => (values, None),
             ValueSet::Many(values) => (&[], Some(values)),
         };
@@ -60,7 +76,10 @@ pub(super) fn insert<K: Ord + Clone, V: Ord + Clone>(
     value: &V,
 ) {
     for key in keys {
-        update(map, key, |values| drop(values.insert(value.clone())));
+        match map.get_mut(&key) {
+            Some(values) => values.insert(value),
+            None => drop(map.insert(key, ValueSet::One(value.clone()))),
+        }
     }
 }
 
@@ -71,26 +90,21 @@ pub(super) fn remove<K: Ord + Clone, V: Ord + Clone>(
     value: &V,
 ) {
     for key in keys {
-        update(map, key, |values| drop(values.remove(value)));
+        match map.get_mut(&key) {
+            None => {}
+            Some(ValueSet::Many(values)) if values.len() > MAX_FEW + 1 => {
+                drop(values.remove(value))
+            }
+            Some(values) => {
+                let rest = Vec::from_iter(values.iter().filter(|it| *it != value).cloned());
+                if rest.is_empty() {
+                    map.remove(&key);
+                } else {
+                    *values = ValueSet::from_sorted(rest);
+                }
+            }
+        }
     }
-}
-
-fn update<K: Ord + Clone, V: Ord + Clone>(
-    map: &mut MultiMap<K, V>,
-    key: K,
-    change: impl FnOnce(&mut OrdSet<V>),
-) {
-    let mut values = map
-        .remove(&key)
-        .map(ValueSet::into_tree)
-        .unwrap_or_default();
-    change(&mut values);
-    let values = match values.len() {
-        0 => return,
-        1..=MAX_FEW => ValueSet::Few(values.into_iter().collect()),
-        _ => ValueSet::Many(values),
-    };
-    map.insert(key, values);
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ mod host_local;
 mod application_ports;
 mod hosts;
 pub mod instance;
+pub(crate) mod labels;
 pub mod pod;
 pub mod slices;
 pub mod vip;

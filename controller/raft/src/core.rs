@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::storage::RaftLogStorage;
 use tokio::sync::{Notify, watch};
 
 use super::RaftError;
@@ -134,12 +135,14 @@ impl RaftNode {
     ) -> Result<Self, RaftError> {
         let config = settings.config()?;
         let had_voted = stores.log.state().vote.is_some();
-        let log = LogStore::new(
+        let mut log = LogStore::new(
             stores.log.clone(),
             stores.tables.clone(),
             CommitHint::open(stores.tables.path())?,
             Some(stores.snapshots.clone()),
         );
+        let committed = log.read_committed().await;
+        let committed = committed.map_err(|error| RaftError::Engine(error.to_string()))?;
         let voters = watch::Sender::default();
         let divergence = Arc::<DivergenceCheck>::default();
         let machine = StateMachine::new(
@@ -149,7 +152,8 @@ impl RaftNode {
             state,
             voters.clone(),
             divergence.clone(),
-        );
+        )
+        .with_replay_until(committed);
         let engine = Engine::new(node, Arc::new(config), network.clone(), log, machine)
             .await
             .map_err(|fatal| RaftError::Engine(fatal.to_string()))?;

@@ -32,7 +32,7 @@ use writer::{LogJob, LogWriter};
 /// soon and that a segment can be read whole on open.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
 /// The size of the entry cache for replication and applying. Older entries are read from disk.
-pub const CACHE_BYTES: usize = 32 << 20;
+pub const CACHE_BYTES: usize = 16 << 20;
 
 /// A log ID: an entry's index, and the term and leader that wrote it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io::Read;
 use std::str::FromStr;
 
 use controller_store::log::LogEngine;
@@ -165,10 +166,12 @@ impl ExpectedState {
             .and_then(|snapshot| snapshot.header().position)
             .map_or(0, |position| position.index);
         at_least(&mut violations, "the snapshot", index, self.snapshot);
-        if let Some(snapshot) = snapshot
-            && snapshot.chunks()?.concat() != content::snapshot(index)
-        {
-            violations.push(format!("the snapshot at {index} has another content"));
+        if let Some(snapshot) = snapshot {
+            let mut body = Vec::new();
+            snapshot.body()?.read_to_end(&mut body)?;
+            if body != content::snapshot(index) {
+                violations.push(format!("the snapshot at {index} has another content"));
+            }
         }
         let rows = store.tables.scan(Table::Issuance, &[], usize::MAX)?;
         let valid = (0u64..).zip(&rows).take_while(|(number, (key, value))| {

@@ -28,7 +28,7 @@ use controller_model::{Mesh, State};
 const MAX_RECENT_CHANGES: usize = 1024;
 /// Limit on the invalidation keys in all recent changes but the last. A policy affects every
 /// workload in its namespace, and each key costs a few hundred bytes.
-const MAX_RECENT_KEYS: usize = 1 << 18;
+const MAX_RECENT_KEYS: usize = 1 << 15;
 
 /// A published version of the mesh.
 #[derive(Debug, Clone)]

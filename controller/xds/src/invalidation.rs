@@ -261,6 +261,10 @@ fn rollout_mesh(mesh: &Mesh) -> &Mesh {
 }
 
 fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
+    // A controller's first state follows the empty one, and their diff would list the whole mesh.
+    if older.incarnation() != newer.incarnation() {
+        return Invalidation::All;
+    }
     let mut keys = BTreeSet::new();
     // Collect the services first, because each search for references scans the whole mesh.
     let mut routed = BTreeSet::new();

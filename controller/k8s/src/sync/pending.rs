@@ -116,6 +116,13 @@ impl ObservedItem {
         }
     }
 
+    /// Whether this is a pod that the state has in the same form.
+    fn is_committed_pod(&self, state: &State) -> bool {
+        let Self::Pod(pod) = self else { return false };
+        let committed = state.mesh().instance(&pod.name);
+        committed.is_some_and(|committed| same_pod(committed, pod))
+    }
+
     /// Raises the item's resource version to at least `min_version`.
     fn raise_version(&mut self, min_version: u64) {
         let raise = |source: &mut K8sSource| source.version = source.version.max(min_version);
@@ -213,27 +220,31 @@ impl PendingChanges {
     pub(crate) fn apply_list(
         &mut self,
         kind: WatchedKind,
-        seen: Vec<ObservedItem>,
+        seen: impl IntoIterator<Item = ObservedItem>,
         state: &State,
     ) -> ListOutcome {
         self.mark_listed(kind);
-        let committed = committed_keys(kind, state);
-        let present: BTreeSet<ItemKey> = seen.iter().map(ObservedItem::key).collect();
+        let mut missing = committed_keys(kind, state);
+        let total = missing.len();
         self.pending.retain(|key, seen| {
-            let listed = seen.as_ref().is_some_and(|seen| seen.kind() == kind);
-            !listed || present.contains(key) || committed.contains(key)
+            seen.as_ref().is_none_or(|seen| seen.kind() != kind) || missing.contains(key)
         });
         for item in seen {
-            self.upsert(item);
+            let key = item.key();
+            // Holding every unchanged pod would double the leader's memory. A pending change is
+            // replaced even so, because a failed proposal of it may still commit.
+            let is_settled = missing.remove(&key) && !self.pending.contains_key(&key);
+            if !(is_settled && item.is_committed_pod(state)) {
+                self.upsert(item);
+            }
         }
-        let missing: BTreeSet<ItemKey> = committed.difference(&present).cloned().collect();
-        let limit = MIN_MISSING_LIMIT.max(committed.len() * MAX_MISSING_PERCENT / 100);
+        let limit = MIN_MISSING_LIMIT.max(total * MAX_MISSING_PERCENT / 100);
         // Under churn, a few more objects have disappeared since the unconfirmed list.
         let previously_missing = self.unconfirmed.remove(&kind).unwrap_or_default();
         if missing.difference(&previously_missing).count() > limit {
             let unconfirmed = ListOutcome::Unconfirmed {
                 missing: missing.len(),
-                total: committed.len(),
+                total,
             };
             self.unconfirmed.insert(kind, missing);
             return unconfirmed;
@@ -244,15 +255,32 @@ impl PendingChanges {
         ListOutcome::Accepted
     }
 
-    /// Returns a pod's pending state, or else its committed state.
-    pub(crate) fn pod(&self, name: &Name, state: &State) -> Option<Instance> {
-        match self.pending.get(&ItemKey::Pod(name.clone())) {
-            Some(Some(ObservedItem::Pod(pod))) => Some(Instance::clone(pod)),
-            Some(_) => None,
-            None => {
-                let entry = state.mesh().instances().get(name)?;
-                let instance = &entry.instance;
-                instance.source.is_some().then(|| instance.clone())
+    /// Updates the pending and the committed pods of the nodes whose locality has changed.
+    pub(crate) fn set_localities(&mut self, by_node: &BTreeMap<String, String>, state: &State) {
+        if by_node.is_empty() {
+            return;
+        }
+        let relocated = |pod: &Instance| {
+            let locality = by_node.get(&pod.node)?;
+            (*locality != pod.locality && pod.is_pod()).then(|| {
+                let locality = locality.clone();
+                ObservedItem::Pod(Box::new(Instance {
+                    locality,
+                    ..pod.clone()
+                }))
+            })
+        };
+        for item in self.pending.values_mut().flatten() {
+            if let ObservedItem::Pod(pod) = item
+                && let Some(changed) = relocated(pod)
+            {
+                *item = changed;
+            }
+        }
+        let committed = state.mesh().instances().values();
+        for item in committed.filter_map(|entry| relocated(&entry.instance)) {
+            if !self.pending.contains_key(&item.key()) {
+                self.upsert(item);
             }
         }
     }

@@ -14,6 +14,7 @@ use xds_api::node::PROTECTION_LEVEL;
 use super::certificates::CertificateSync;
 use super::gateway_sources::{disabled, namespace_labels, touched};
 use super::pending::{ListOutcome, ObservedItem, PendingChanges};
+use super::pod_list::PodList;
 use super::resource_index::{ResourceEntries, ResourceIndex};
 use super::sources::{
     EventStream, Localities, WatchEvent, custom_resources, namespaces, nodes, pods, poll_versions,
@@ -27,7 +28,7 @@ use crate::translate::reference_grant::ReferenceGrants;
 use controller_core::jwks::prefetch_keys;
 use controller_model::Command;
 use controller_model::kinds::gateway::GATEWAY_LEVEL;
-use controller_model::{Kind, Name, Observe, State};
+use controller_model::{Kind, Observe, State};
 
 /// Delay after a commit. The first change is proposed at once, and those that follow are batched: a
 /// rollout causes dozens within milliseconds.
@@ -43,13 +44,13 @@ pub(super) struct SyncSession<'a> {
     /// Publishes the resources to the status writer.
     pub(super) entries: watch::Sender<ResourceEntries>,
     pub(super) pending: PendingChanges,
-    /// The node of each pod.
-    pod_nodes: BTreeMap<Name, String>,
     versions: ApiVersions,
     /// Kinds whose list and watch must be restarted.
     to_relist: BTreeSet<WatchedKind>,
     /// When to retry after a failed proposal.
     retry_at: Option<Instant>,
+    /// Whether the last proposal failed, and so may still commit.
+    is_in_doubt: bool,
     /// `None` unless gateways are enabled.
     certificates: Option<CertificateSync>,
 }
@@ -69,10 +70,10 @@ impl<'a> SyncSession<'a> {
             index: ResourceIndex::default(),
             entries: watch::Sender::default(),
             pending: PendingChanges::default(),
-            pod_nodes: BTreeMap::new(),
             versions: ApiVersions::default(),
             to_relist: BTreeSet::new(),
             retry_at: None,
+            is_in_doubt: false,
         }
     }
 
@@ -234,21 +235,14 @@ impl<'a> SyncSession<'a> {
     }
 
     fn handle_events(&mut self, events: Vec<WatchEvent>, state: &State) {
+        let mut localities = BTreeMap::new();
         for event in events {
             match event {
                 WatchEvent::Upserted(seen) => self.pending.upsert(seen),
                 WatchEvent::Deleted(key) => self.pending.delete(key),
-                WatchEvent::List(kind, mut seen) => {
-                    if kind == WatchedKind::Pods {
-                        self.assign_localities(&mut seen, state);
-                    }
-                    self.apply_list(kind, seen, state);
-                }
-                WatchEvent::PodNode(name, Some(node)) => drop(self.pod_nodes.insert(name, node)),
-                WatchEvent::PodNode(name, None) => drop(self.pod_nodes.remove(&name)),
-                WatchEvent::NodeLocality(node, locality) => {
-                    self.set_node_locality(&node, &locality, state)
-                }
+                WatchEvent::List(kind, seen) => self.apply_list(kind, seen, state),
+                WatchEvent::PodList(list) => self.apply_pod_list(list, state),
+                WatchEvent::NodeLocality(node, locality) => drop(localities.insert(node, locality)),
                 WatchEvent::Zones(zones) => self.pending.set_zones(zones),
                 WatchEvent::ResourceList(WatchedKind::Objects(kind), objects) => {
                     let seen = self.index.apply_list(kind, objects);
@@ -285,6 +279,7 @@ impl<'a> SyncSession<'a> {
                 WatchEvent::ServedVersions(served) => self.select_versions(&served, state),
             }
         }
+        self.pending.set_localities(&localities, state);
     }
 
     fn select_versions(&mut self, served: &ServedVersions, state: &State) {
@@ -313,7 +308,13 @@ impl<'a> SyncSession<'a> {
         }
     }
 
-    fn apply_list(&mut self, kind: WatchedKind, seen: Vec<ObservedItem>, state: &State) {
+    fn apply_list(
+        &mut self,
+        kind: WatchedKind,
+        seen: impl IntoIterator<Item = ObservedItem, IntoIter: ExactSizeIterator>,
+        state: &State,
+    ) {
+        let seen = seen.into_iter();
         let count = seen.len();
         match self.pending.apply_list(kind, seen, state) {
             ListOutcome::Accepted => {
@@ -333,36 +334,19 @@ impl<'a> SyncSession<'a> {
         }
     }
 
-    /// Sets the listed pods' localities from the current nodes, which may have changed while the
-    /// list was read. Pods on a node that is not known yet keep their locality.
-    fn assign_localities(&mut self, seen: &mut [ObservedItem], state: &State) {
-        let localities = self.localities.lock();
-        self.pod_nodes.clear();
-        for item in seen {
-            let ObservedItem::Pod(pod) = item else {
-                continue;
-            };
-            let committed = state.mesh().instances().get(&pod.name);
-            let committed = committed.map(|entry| &entry.instance);
-            let committed = committed.filter(|committed| committed.node == pod.node);
-            let locality = localities.get(&pod.node);
-            let locality = locality.or(committed.map(|committed| &committed.locality));
+    /// Applies a list of pods with the localities of the current nodes, which may have changed
+    /// while the list was read. Pods on a node that is not known yet keep their locality.
+    fn apply_pod_list(&mut self, list: PodList, state: &State) {
+        let localities = self.localities.lock().clone();
+        let seen = list.into_pods().map(|mut pod| {
+            let locality = localities.get(&pod.node).or_else(|| {
+                let committed = state.mesh().instance(&pod.name)?;
+                (committed.node == pod.node).then_some(&committed.locality)
+            });
             pod.locality = locality.cloned().unwrap_or_default();
-            self.pod_nodes.insert(pod.name.clone(), pod.node.clone());
-        }
-    }
-
-    /// Updates the locality of all pods on a node.
-    fn set_node_locality(&mut self, node: &str, locality: &str, state: &State) {
-        for (name, pod_node) in &self.pod_nodes {
-            if pod_node == node
-                && let Some(mut pod) = self.pending.pod(name, state)
-                && pod.locality != locality
-            {
-                pod.locality = locality.to_owned();
-                self.pending.upsert(ObservedItem::Pod(Box::new(pod)));
-            }
-        }
+            ObservedItem::Pod(Box::new(pod))
+        });
+        self.apply_list(WatchedKind::Pods, seen, state);
     }
 
     /// Builds the next batch, with the Secrets and ConfigMaps that its objects reference.
@@ -384,8 +368,17 @@ impl<'a> SyncSession<'a> {
         let mut committed_any = false;
         while self.retry_at.is_none() {
             let state = states.borrow().clone();
-            let observe = self.next_batch(&state).await;
-            if observe.is_empty() {
+            // An empty batch is a barrier: once it is applied, the state shows whether the failed
+            // proposal has committed.
+            let observe = if self.is_in_doubt {
+                Observe {
+                    term: self.term,
+                    ..Observe::default()
+                }
+            } else {
+                self.next_batch(&state).await
+            };
+            if observe.is_empty() && !self.is_in_doubt {
                 break;
             }
             let mut objects = observe.objects.iter();
@@ -393,7 +386,9 @@ impl<'a> SyncSession<'a> {
                 let (log, command) = (&*self.syncer.log, Command::Observe(observe.clone()));
                 prefetch_keys(log, &self.syncer.author, command).await;
             }
-            match self.syncer.propose(observe.clone()).await {
+            let result = self.syncer.propose(observe.clone()).await;
+            self.is_in_doubt = result.is_err();
+            match result {
                 Ok(applied) => {
                     committed_any = true;
                     self.pending.mark_committed(&observe);

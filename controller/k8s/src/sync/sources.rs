@@ -17,6 +17,7 @@ use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
 use super::pending::{ItemKey, ObservedItem, is_policy_input};
+use super::pod_list::PodList;
 use crate::client::versions::ServedVersions;
 use crate::client::watch::{WatchedKind, api_resource, has_status};
 use crate::client::watch::{is_interruption, list_again_after, list_and_watch};
@@ -41,12 +42,12 @@ const LOG_RATE: Rate = Rate::new(1, Duration::from_secs(30));
 pub(super) enum WatchEvent {
     /// A complete list.
     List(WatchedKind, Vec<ObservedItem>),
+    /// A complete list of the pods.
+    PodList(PodList),
     /// A new or changed object.
     Upserted(ObservedItem),
     /// An object that was deleted or has stopped being relevant to the mesh.
     Deleted(ItemKey),
-    /// A pod's node, or `None` if the pod was deleted.
-    PodNode(Name, Option<String>),
     /// A node's locality.
     NodeLocality(String, String),
     /// The capacity of each zone.
@@ -143,7 +144,6 @@ pub(super) fn pods(
     localities: Localities,
 ) -> EventStream {
     let convert = move |pod: &core::Pod| {
-        let name = translate::name(&pod.metadata)?;
         let by_node = localities.lock();
         let locality = translate::node(pod).and_then(|node| by_node.get(node));
         let locality = locality.map_or("", String::as_str);
@@ -152,26 +152,33 @@ pub(super) fn pods(
         if let Some(meshed) = item.as_mut().filter(|pod| !pod.identity.is_empty()) {
             meshed.linkerd_domain.clone_from(&linkerd_domain);
         }
-        let item = item.map(|pod| ObservedItem::Pod(Box::new(pod)));
-        Some((ItemKey::Pod(name), item))
+        item
     };
-    let mut handler = translate_events(WatchedKind::Pods, convert);
+    let deleted = |pod: &core::Pod| {
+        let name = translate::name(&pod.metadata)?;
+        Some(WatchEvent::Deleted(ItemKey::Pod(name)))
+    };
+    let mut list = PodList::default();
     let api = Api::<core::Pod>::all(client);
     watch(api, Config::default(), WatchedKind::Pods, move |event| {
-        let pod_node = match &event {
-            Event::Apply(pod) => {
-                let name = translate::name(&pod.metadata);
-                name.map(|name| WatchEvent::PodNode(name, translate::node(pod).map(str::to_owned)))
+        Vec::from_iter(match event {
+            Event::Init => {
+                list = PodList::default();
+                None
             }
-            Event::Delete(pod) => {
-                translate::name(&pod.metadata).map(|name| WatchEvent::PodNode(name, None))
+            Event::InitApply(pod) => {
+                if let Some(pod) = convert(&pod) {
+                    list.push(&pod);
+                }
+                None
             }
-            // The complete list carries this.
-            Event::Init | Event::InitApply(_) | Event::InitDone => None,
-        };
-        let mut out = handler(event);
-        out.extend(pod_node);
-        out
+            Event::InitDone => Some(WatchEvent::PodList(std::mem::take(&mut list))),
+            Event::Apply(pod) => match convert(&pod) {
+                Some(pod) => Some(WatchEvent::Upserted(ObservedItem::Pod(Box::new(pod)))),
+                None => deleted(&pod),
+            },
+            Event::Delete(pod) => deleted(&pod),
+        })
     })
 }
 

@@ -81,7 +81,7 @@ fn instance(slice: &EndpointSlice, service: &str, endpoint: &Endpoint) -> Option
     Some(Instance {
         name: Name::new(namespace, format!("{name}.{suffix}")),
         addresses,
-        labels: BTreeMap::from([(SERVICE.to_owned(), service.to_owned())]),
+        labels: [(SERVICE.to_owned(), service.to_owned())].into(),
         ports: ports.take(MAX_INSTANCE_PORTS).collect(),
         mesh: MeshMode::None as i32,
         source: Some(translate::source(&slice.metadata)?),

@@ -27,7 +27,7 @@ impl State {
             return Err(Rejection::new(RejectionCode::Superseded, message));
         }
         let mut next = BatchApplier {
-            state: self.clone(),
+            state: self,
             author,
             services: BTreeSet::new(),
             settings_changed: false,
@@ -38,17 +38,14 @@ impl State {
         next.apply_batch(command);
         let (services, settings_changed) = (next.services, next.settings_changed);
         let (changed, skipped) = (next.changed, next.skipped);
-        let mut state = next.state;
         let services: Vec<Name> = services.into_iter().collect();
         // If the range is exhausted, a Service gets no virtual IP rather than blocking the batch.
-        state
-            .vip_pool
-            .reconcile(&mut state.mesh, &services, settings_changed, self.log_index)
+        self.vip_pool
+            .reconcile(&mut self.mesh, &services, settings_changed, self.log_index)
             .ok();
         if changed {
-            state.touch_mesh();
+            self.touch_mesh();
         }
-        *self = state;
         Ok(ApplyResult {
             skipped,
             ..ApplyResult::default()
@@ -94,7 +91,7 @@ impl State {
 
 /// The state while one batch is applied to it.
 struct BatchApplier<'a> {
-    state: State,
+    state: &'a mut State,
     author: &'a Arc<str>,
     /// Services that were added, removed or changed.
     services: BTreeSet<Name>,

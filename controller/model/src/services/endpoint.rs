@@ -1,15 +1,15 @@
 //! Service endpoints: the registered instances and sidecar-less workloads that a selector matches.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use xds_api::node::PROTECTION_LEVEL;
 use xds_api::runtime::address_guard::classify;
 
+use super::labels::LabelKey;
 use crate::peering::imported_name;
 use crate::{
-    Health, Instance, Mesh, MeshMode, Name,
+    Health, Instance, Labels, Mesh, MeshMode, Name,
     kinds::{PortRef, ServicePort, ServiceSpec, WorkloadSpec, fields::metadata::selects},
-    multimap::{self, MultiMap},
 };
 
 /// One endpoint of a Service port.
@@ -41,13 +41,12 @@ pub struct ServiceEndpoint {
     pub changed_at: u64,
 }
 
-/// Maps (namespace, key, value) to the names with that label. Derived, never stored.
-pub(crate) type LabelIndex = MultiMap<(String, String, String), String>;
-
 /// Returns the label under which a Service is indexed. Every workload that it selects has it.
-pub(crate) fn selector_key(name: &Name, spec: &ServiceSpec) -> Option<(String, String, String)> {
-    let (key, value) = spec.selector.first_key_value()?;
-    Some((name.namespace.clone(), key.clone(), value.clone()))
+pub(crate) fn selector_key(name: &Name, spec: &ServiceSpec) -> Option<LabelKey> {
+    Some(LabelKey::new(
+        &name.namespace,
+        spec.selector.first_key_value()?,
+    ))
 }
 
 impl Mesh {
@@ -110,24 +109,7 @@ impl Mesh {
     /// Returns the sorted names of the workloads and instances in a namespace that a selector
     /// matches.
     pub fn select(&self, namespace: &str, selector: &BTreeMap<String, String>) -> Vec<Name> {
-        // Start with the rarest label, to compare the others on few candidates.
-        let sets: Option<Vec<_>> = selector
-            .iter()
-            .map(|(key, value)| {
-                self.labels
-                    .get(&(namespace.to_owned(), key.clone(), value.clone()))
-            })
-            .collect();
-        let Some(rarest) = sets.and_then(|sets| sets.into_iter().min_by_key(|set| set.len()))
-        else {
-            return Vec::new();
-        };
-        let names = rarest
-            .iter()
-            .map(|name| Name::new(namespace, name.as_str()));
-        names
-            .filter(|name| selects(selector, &self.merged_labels(name)))
-            .collect()
+        self.labels.select(namespace, selector)
     }
 
     /// Returns the sorted Services of a namespace whose selector matches these labels.
@@ -136,10 +118,8 @@ impl Mesh {
         namespace: &str,
         labels: &BTreeMap<String, String>,
     ) -> Vec<&Name> {
-        let candidates = labels.iter().filter_map(|(key, value)| {
-            self.selectors
-                .get(&(namespace.to_owned(), key.clone(), value.clone()))
-        });
+        let keys = labels.iter().map(|label| LabelKey::new(namespace, label));
+        let candidates = keys.filter_map(|key| self.selectors.get(&key));
         let mut services: Vec<&Name> = candidates
             .flatten()
             .filter_map(|name| self.services().get_key_value(&Name::new(namespace, name)))
@@ -153,26 +133,31 @@ impl Mesh {
     /// Merges the labels of the instance and the workload with this name. The workload's win,
     /// because an operator set them, while an instance reports its own.
     pub fn merged_labels(&self, name: &Name) -> BTreeMap<String, String> {
+        self.indexed_labels(name).into_map()
+    }
+
+    /// Like [`Self::merged_labels`], without a copy.
+    pub(crate) fn indexed_labels(&self, name: &Name) -> Labels {
         let reported = self.instance(name).map(|instance| instance.labels.clone());
-        let mut labels = reported.unwrap_or_default();
+        self.with_workload_labels(name, reported.unwrap_or_default())
+    }
+
+    /// Adds the labels of the `Workload` with this name.
+    pub(crate) fn with_workload_labels(&self, name: &Name, mut labels: Labels) -> Labels {
         if let Some(workload) = self.workloads().get(name) {
             labels.extend(workload.object.metadata.labels.clone());
         }
         labels
     }
 
-    /// Updates the label index after the labels of `name` have changed.
-    pub(crate) fn reindex_labels(&mut self, name: &Name, before: BTreeMap<String, String>) {
-        let after = self.merged_labels(name);
-        let only_in = |labels: &BTreeMap<String, String>, other: &BTreeMap<String, String>| {
-            labels
-                .iter()
-                .filter(|(key, value)| other.get(*key) != Some(*value))
-                .map(|(key, value)| (name.namespace.clone(), key.clone(), value.clone()))
-                .collect::<Vec<_>>()
-        };
-        multimap::remove(&mut self.labels, only_in(&before, &after), &name.name);
-        multimap::insert(&mut self.labels, only_in(&after, &before), &name.name);
+    /// Updates the label index after the labels of `name` may have changed.
+    pub(crate) fn reindex_labels(&mut self, name: &Name, before: Labels) {
+        let after = self.indexed_labels(name);
+        if after != before {
+            let name = Arc::new(name.clone());
+            self.labels.remove(&name, before);
+            self.labels.insert(&name, after);
+        }
     }
 
     /// Resolves a Service port to its target port on a workload.

@@ -5,6 +5,7 @@
 //! sidecar does the same, so that it can use mTLS.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use crate::kinds::ServiceSpec;
 use crate::multimap::{self, MultiMap};
@@ -18,7 +19,7 @@ pub(crate) struct ExposureIndex {
     /// Kubernetes can reassign a node port before the mesh has seen its last owner deleted.
     node_ports: MultiMap<u16, Name>,
     /// The pods that run on the node with each address.
-    nodes: MultiMap<IpAddr, Name>,
+    nodes: MultiMap<IpAddr, Arc<Name>>,
     /// A new pod can have a host port before the mesh has seen its last owner deleted.
     host_ports: MultiMap<SocketAddr, Name>,
 }
@@ -38,13 +39,13 @@ impl ExposureIndex {
         multimap::remove(&mut self.node_ports, node_ports, name);
     }
 
-    pub(crate) fn add_pod(&mut self, pod: &Instance) {
-        multimap::insert(&mut self.nodes, pod.node_ips(), &pod.name);
+    pub(crate) fn add_pod(&mut self, name: &Arc<Name>, pod: &Instance) {
+        multimap::insert(&mut self.nodes, pod.node_ips(), name);
         multimap::insert(&mut self.host_ports, pod.host_port_addresses(), &pod.name);
     }
 
-    pub(crate) fn remove_pod(&mut self, pod: &Instance) {
-        multimap::remove(&mut self.nodes, pod.node_ips(), &pod.name);
+    pub(crate) fn remove_pod(&mut self, name: &Arc<Name>, pod: &Instance) {
+        multimap::remove(&mut self.nodes, pod.node_ips(), name);
         multimap::remove(&mut self.host_ports, pod.host_port_addresses(), &pod.name);
     }
 }

@@ -12,7 +12,11 @@ use crate::{ADDRESSING_LEVEL, InstanceEntry, Mesh, Name};
 impl Mesh {
     /// Returns all hosts that have registered an address.
     pub fn hosts_at(&self, address: &IpAddr) -> impl Iterator<Item = &Name> {
-        self.host_ips.get(address).into_iter().flatten()
+        self.host_ips
+            .get(address)
+            .into_iter()
+            .flatten()
+            .map(|it| &**it)
     }
 
     /// Returns the host that serves an address, for the clients of all namespaces.

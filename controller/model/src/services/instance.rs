@@ -1,11 +1,10 @@
 //! Instances: registered workloads, with their addresses, ports and health.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use xds_api::node::PROTECTION_LEVEL;
 
-use crate::{ADDRESSING_LEVEL, K8sSource, KUBE_PROXY_LEVEL, Name, kinds::AccessLog};
+use crate::{ADDRESSING_LEVEL, K8sSource, KUBE_PROXY_LEVEL, Labels, Name, kinds::AccessLog};
 
 /// The protocol of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
@@ -52,7 +51,7 @@ pub struct Instance {
     pub addresses: Vec<String>,
     /// Self-reported labels. Those of a `Workload` with the same name take precedence.
     #[prost(btree_map = "string, string", tag = "3")]
-    pub labels: BTreeMap<String, String>,
+    pub labels: Labels,
     /// The ports on which the workload listens.
     #[prost(message, repeated, tag = "4")]
     pub ports: Vec<InstancePort>,
@@ -164,6 +163,14 @@ pub struct EnvoyListeners {
 }
 
 impl Instance {
+    /// Releases the spare capacity that decoding leaves in the lists.
+    pub fn shrink_to_fit(&mut self) {
+        self.addresses.shrink_to_fit();
+        self.node_addresses.shrink_to_fit();
+        self.ports.shrink_to_fit();
+        self.host_ports.shrink_to_fit();
+    }
+
     /// Returns whether all its ports are healthy.
     pub fn is_healthy(&self) -> bool {
         let listed = self.ports.iter().map(|port| port.health);

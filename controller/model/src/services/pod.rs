@@ -44,7 +44,11 @@ impl Mesh {
 
     /// Returns all pods and EndpointSlice endpoints that were last seen with an address.
     pub fn pods_at(&self, address: &IpAddr) -> impl Iterator<Item = &Name> {
-        self.pod_ips.get(address).into_iter().flatten()
+        self.pod_ips
+            .get(address)
+            .into_iter()
+            .flatten()
+            .map(|it| &**it)
     }
 
     /// Returns the meshed pod that has the address of an EndpointSlice endpoint.
@@ -138,22 +142,19 @@ impl Mesh {
         spec.cluster_ips.is_empty() && self.is_k8s_namespace(namespace)
     }
 
-    /// Indexes the addresses of a pod or a host.
-    pub(crate) fn index_addresses(&mut self, instance: &Instance) {
+    /// Indexes the addresses of a pod or a host. The indexes share `name`.
+    pub(crate) fn index_addresses(&mut self, name: &Arc<Name>, instance: &Instance) {
         if instance.source.is_none() {
-            return multimap::insert(&mut self.host_ips, instance.ip_addresses(), &instance.name);
+            return multimap::insert(&mut self.host_ips, instance.ip_addresses(), name);
         }
-        self.exposure.add_pod(instance);
-        multimap::insert(&mut self.pod_ips, instance.ip_addresses(), &instance.name);
+        self.exposure.add_pod(name, instance);
+        multimap::insert(&mut self.pod_ips, instance.ip_addresses(), name);
     }
 
-    /// Removes the addresses of the stored instance from the indexes.
-    pub(crate) fn unindex_addresses(&mut self, name: &Name) {
-        let Some(entry) = self.instances.get(name).cloned() else {
-            return;
-        };
-        self.exposure.remove_pod(&entry.instance);
-        multimap::remove(&mut self.pod_ips, entry.instance.ip_addresses(), name);
-        multimap::remove(&mut self.host_ips, entry.instance.ip_addresses(), name);
+    /// Removes the addresses of an instance from the indexes.
+    pub(crate) fn unindex_addresses(&mut self, name: &Arc<Name>, instance: &Instance) {
+        self.exposure.remove_pod(name, instance);
+        multimap::remove(&mut self.pod_ips, instance.ip_addresses(), name);
+        multimap::remove(&mut self.host_ips, instance.ip_addresses(), name);
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of the Kubernetes sync command: terms, versions, and coexistence with users' writes.
 
+use crate::apply::MAX_REPLAYED_INSTANCES;
 use crate::limits::VIP_QUARANTINE_ENTRIES;
 use crate::testing::observe::{
     k8s_service, key, pod, shop, source, too_many_services, user_settings,
@@ -7,7 +8,7 @@ use crate::testing::observe::{
 use crate::testing::{TestLog, instance, puts, service};
 use crate::{
     ApplyResult, Command, Health, Instance, Kind, Name, ObjectKey, Observe, ObservedObject,
-    RejectionCode, State,
+    Proposal, RejectionCode, State,
     command::{InstanceRemoval, RemoveInstances},
 };
 
@@ -360,4 +361,36 @@ fn snapshot_includes_the_synced_state() {
     assert_eq!(State::decode(&bytes[..]).unwrap(), log.state);
     // Raft terms restart in a new cluster.
     assert_eq!(log.state.restored("c2", 9).observed_term(), 0);
+}
+
+#[test]
+fn replay_yields_the_same_state_and_omits_only_the_pod_events_of_a_large_mesh() {
+    let pods = (0..MAX_REPLAYED_INSTANCES).map(|it| pod(&format!("p{it}"), source("p", 1)));
+    let mut batches = [
+        shop(0),
+        Observe::default(),
+        Observe::default(),
+        Observe::default(),
+    ];
+    batches[1].pods = pods.collect();
+    batches[2].deleted_pods = vec![Name::new("shop", "p0")];
+    batches[3].deleted_objects = vec![key("web")];
+    let (mut applied, mut replayed) = (TestLog::new().state, TestLog::new().state);
+    for (index, batch) in (2..).zip(batches) {
+        let proposal = Proposal {
+            author: "c1".to_owned(),
+            client: String::new(),
+            sequence: 0,
+            time_millis: 0,
+            command: Command::Observe(batch),
+        };
+        applied.apply(index, &proposal);
+        replayed.replay(index, &proposal);
+    }
+    assert!(applied == replayed);
+    let [config, endpoints] = applied.changes().lists().map(|it| it.len());
+    assert_eq!(
+        replayed.changes().lists().map(|it| it.len()),
+        [config, endpoints - 1]
+    );
 }

@@ -1,7 +1,6 @@
 //! Disaster recovery from permanent quorum loss. One disk becomes a single-member cluster with all
 //! its data, and the other controllers rejoin it.
 
-use std::io::Cursor;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,11 +11,12 @@ use super::restore::{new_incarnation, vote_at, write_durably, write_single_membe
 use crate::core::Stores;
 use crate::membership::bootstrap::broadcast_hello;
 use crate::storage::payload;
-use crate::storage::state_machine::{replay, snapshot_meta};
+use crate::storage::state_machine::{apply_offline, snapshot_meta};
 use crate::transport::network::PeerConnections;
 use crate::types::{Membership, Payload, Peer};
 use crate::{RaftError, RaftSettings, RestoreSummary};
 use controller_core::security::peer_ca::PeerTls;
+use controller_core::util::telemetry::error_chain;
 use controller_model::State;
 use controller_store::directory::DataDirectory;
 use controller_store::log::Position;
@@ -158,14 +158,14 @@ impl RecoverySource {
 
 /// Returns the state after the last entry, and the latest membership.
 fn replay_stores(stores: &Stores) -> Result<(State, Membership), RaftError> {
-    let read_error = |error: &dyn std::fmt::Display| {
+    let read_error = |error: &dyn std::error::Error| {
+        let error = error_chain(error);
         RaftError::Rejected(format!("cannot read the stored data: {error}"))
     };
     let (mut state, mut members, mut next) = (State::default(), Membership::default(), 0);
     if let Some(file) = stores.snapshots.current() {
         let meta = snapshot_meta(file.header()).map_err(|error| read_error(&error))?;
-        let body = file.chunks()?.concat();
-        state = State::decode(Cursor::new(body)).map_err(|error| read_error(&error))?;
+        state = State::decode(file.body()?).map_err(|error| read_error(&error))?;
         members = meta.last_membership.membership().clone();
         next = meta.last_log_id.map_or(0, |id| id.index + 1);
     }
@@ -177,7 +177,7 @@ fn replay_stores(stores: &Stores) -> Result<(State, Membership), RaftError> {
         for stored in entries {
             next = stored.position.index + 1;
             let entry = payload::from_stored(stored).map_err(|error| read_error(&error))?;
-            replay(&mut state, &entry).map_err(|error| read_error(&error))?;
+            apply_offline(&mut state, &entry).map_err(|error| read_error(&error))?;
             if let Payload::Membership(newer) = entry.payload {
                 members = newer;
             }

@@ -1,7 +1,6 @@
 //! Backup and restore: saves a snapshot, and creates a new cluster from one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Cursor;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -13,6 +12,7 @@ use crate::storage::state_machine::{encoded_size, run_blocking, snapshot_header,
 use crate::types::{Membership, NodeId, Peer, StoredMembership, log_id};
 use crate::{Consistency, Raft, RaftError};
 use controller_core::consensus::ConsensusError;
+use controller_core::util::telemetry::error_chain;
 use controller_model::State;
 use controller_store::StoreError;
 use controller_store::directory::{DataDirectory, DirectoryMembership};
@@ -140,9 +140,9 @@ pub fn restore(
         );
         return Err(RaftError::Rejected(text));
     }
-    let body = file.chunks().map_err(read_error)?.concat();
-    let old = State::decode(Cursor::new(body))
-        .map_err(|error| RaftError::Rejected(format!("cannot read the snapshot: {error}")))?;
+    let old = State::decode(file.body().map_err(read_error)?).map_err(|error| {
+        RaftError::Rejected(format!("cannot read the snapshot: {}", error_chain(&error)))
+    })?;
     check(&old).map_err(RaftError::Rejected)?;
     let directory = DataDirectory::open(data_dir, fs.clone())?;
     if directory.identity().membership.is_some() || data_dir.join("log").exists() {

@@ -78,7 +78,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::storage::state_machine::replay;
+    use crate::storage::state_machine::apply_offline;
     use crate::types::log_id;
     use controller_model::Proposal;
     use controller_model::command::Initialize;
@@ -117,7 +117,7 @@ mod tests {
         let entry = entry(vec![Command::Tick, initialize, Command::Tick]);
         let (mut state, mut expected) = (State::default(), State::default());
         let results = TimeSlice::start().apply(&mut state, &entry).await.unwrap();
-        assert_eq!(results, replay(&mut expected, &entry).unwrap());
+        assert_eq!(results, apply_offline(&mut expected, &entry).unwrap());
         assert_eq!(state, expected);
         assert_eq!(state.mesh().trust_domain(), "mesh.local");
     }

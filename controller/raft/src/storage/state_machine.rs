@@ -2,7 +2,7 @@
 //! writes snapshots.
 
 use std::collections::BTreeSet;
-use std::io::{self, Cursor};
+use std::io;
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt};
@@ -38,9 +38,12 @@ pub(crate) enum SnapshotData {
 }
 
 /// The replicated state and its last applied log ID.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct StateMachine {
     applied: Option<LogId>,
+    /// The last entry known to be committed before this start. Earlier states are not published:
+    /// they are outdated, and a published state cannot be updated in place.
+    replay_until: Option<LogId>,
     membership: StoredMembership,
     /// The voters as of the last fully committed membership change. Until then, a new voter is
     /// excluded and a departing one is included.
@@ -75,6 +78,7 @@ impl StateMachine {
     ) -> Self {
         Self {
             applied: None,
+            replay_until: None,
             membership: StoredMembership::default(),
             voters,
             state: State::default(),
@@ -86,6 +90,47 @@ impl StateMachine {
         }
     }
 
+    /// Sets the entry up to which openraft replays the log while it starts.
+    pub(crate) fn with_replay_until(self, replay_until: Option<LogId>) -> Self {
+        Self {
+            replay_until,
+            ..self
+        }
+    }
+
+    /// Replays entries in a single visit to a blocking thread.
+    async fn replay_entries(&mut self, entries: Vec<Entry>) -> io::Result<()> {
+        if entries.is_empty() {
+            return Ok(());
+        }
+        let state = std::mem::take(&mut self.state);
+        let mut machine = Self {
+            state,
+            ..self.clone()
+        };
+        let replaying = run_blocking(move || {
+            for entry in entries {
+                machine.replay_entry(entry)?;
+            }
+            Ok(machine)
+        });
+        *self = replaying.await?;
+        Ok(())
+    }
+
+    fn replay_entry(&mut self, entry: Entry) -> io::Result<()> {
+        let (recorded, time) = (self.state.issuance().count(), self.state.time_millis());
+        if let Payload::Normal(batch) = &entry.payload {
+            for proposal in payload::decode_batch(batch)? {
+                self.state.replay(entry.log_id.index, &proposal);
+            }
+        } else {
+            self.state.skip(entry.log_id.index);
+        }
+        self.finish_entry(entry, recorded, time);
+        Ok(())
+    }
+
     async fn apply_entry(
         &mut self,
         entry: Entry,
@@ -94,17 +139,27 @@ impl StateMachine {
         let recorded = self.state.issuance().count();
         let time = self.state.time_millis();
         let responses = slice.apply(&mut self.state, &entry).await?;
+        self.finish_entry(entry, recorded, time);
+        Ok(BatchResults(responses))
+    }
+
+    /// Records an applied entry, given the issuance count and the time from before it.
+    fn finish_entry(&mut self, entry: Entry, recorded: u64, time: u64) {
         self.archive(recorded);
         self.applied = Some(entry.log_id);
         if let Payload::Membership(membership) = entry.payload {
             self.commit_membership(StoredMembership::new(Some(entry.log_id), membership));
         }
-        let state = Arc::new(self.state.clone());
-        if is_due(time, state.time_millis()) {
-            self.divergence.schedule(state.clone());
+        if is_due(time, self.state.time_millis()) {
+            self.divergence.schedule(Arc::new(self.state.clone()));
         }
-        self.published.send_replace(state);
-        Ok(BatchResults(responses))
+        self.publish();
+    }
+
+    fn publish(&self) {
+        if self.applied >= self.replay_until {
+            self.published.send_replace(Arc::new(self.state.clone()));
+        }
     }
 
     fn commit_membership(&mut self, membership: StoredMembership) {
@@ -131,7 +186,7 @@ fn voters(committed: &StoredMembership) -> BTreeSet<NodeId> {
 
 /// Applies an entry to the state and returns one result per proposal. Blocks, so it is only for
 /// tools that run without Raft.
-pub(crate) fn replay(state: &mut State, entry: &Entry) -> io::Result<Vec<ApplyResult>> {
+pub(crate) fn apply_offline(state: &mut State, entry: &Entry) -> io::Result<Vec<ApplyResult>> {
     let index = entry.log_id.index;
     let Payload::Normal(batch) = &entry.payload else {
         state.skip(index);
@@ -164,15 +219,20 @@ impl RaftStateMachine<Types> for StateMachine {
     where
         S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut slice = TimeSlice::start();
+        let (mut slice, mut replayed) = (TimeSlice::start(), Vec::new());
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
+            if responder.is_none() && Some(entry.log_id) <= self.replay_until {
+                replayed.push(entry);
+                continue;
+            }
+            self.replay_entries(std::mem::take(&mut replayed)).await?;
             let responses = self.apply_entry(entry, &mut slice).await?;
             if let Some(responder) = responder {
                 responder.send(responses);
             }
         }
-        Ok(())
+        self.replay_entries(replayed).await
     }
 
     async fn get_snapshot_builder(&mut self) -> StateSnapshotBuilder {
@@ -208,8 +268,7 @@ impl RaftStateMachine<Types> for StateMachine {
                 );
                 return Err(io::Error::other(text));
             }
-            let body = file.chunks()?.concat();
-            State::decode(Cursor::new(body)).map_err(io::Error::other)
+            State::decode(file.body()?).map_err(io::Error::other)
         })
         .await?;
         self.state = state;
@@ -222,7 +281,7 @@ impl RaftStateMachine<Types> for StateMachine {
             .map(|record| issuance_row(record))
             .collect();
         self.tables.write_deferred(rows);
-        self.published.send_replace(Arc::new(self.state.clone()));
+        self.publish();
         if is_from_peer {
             let entry = self.state.log_index();
             tracing::info!(entry, "installed a snapshot from a peer");

@@ -61,7 +61,7 @@ fn workload(name: &Name, entry: &InstanceEntry) -> ImplicitObject {
         metadata: Metadata {
             name: name.name.clone(),
             namespace: name.namespace.clone(),
-            labels: entry.instance.labels.clone(),
+            labels: entry.instance.labels.clone().into_map(),
             ..Metadata::default()
         },
         // Addresses appear only in the status. In the spec, they would turn the workload into a

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-use bytes::Buf;
 use serde::Serialize;
 
 use super::arguments::Output;
@@ -39,13 +38,9 @@ pub(in crate::app) fn inspect(file: &Path, output: Output) -> Result<String, App
     let action = "read the snapshot";
     let snapshot = SnapshotFile::open(file);
     let snapshot = snapshot.map_err(|error| AppError::refused(action, error.for_backup()))?;
-    let chunks = snapshot.chunks();
-    let chunks = chunks.map_err(|error| AppError::refused(action, error.for_backup()))?;
-    let body: Vec<u8> = chunks
-        .iter()
-        .flat_map(|chunk| chunk.iter().copied())
-        .collect();
-    let state = State::decode(body.as_slice().reader());
+    let body = snapshot.body();
+    let body = body.map_err(|error| AppError::refused(action, error.for_backup()))?;
+    let state = State::decode(body);
     let state = state.map_err(|error| AppError::refused(action, error))?;
     let summary = summarize(file, &snapshot, &state);
     Ok(match output {

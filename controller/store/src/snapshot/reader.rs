@@ -1,7 +1,7 @@
 //! Reading and verifying a snapshot file.
 
 use std::fs::File;
-use std::io::{BufReader, Read};
+use std::io::{self, BufReader, Cursor, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -36,14 +36,14 @@ pub struct SnapshotInfo {
 /// Verifies a whole snapshot file and returns its summary.
 pub fn inspect(path: &Path) -> Result<SnapshotInfo, StoreError> {
     let file = File::open(path).map_err(|e| StoreError::io("open", path, e))?;
-    SnapshotReader::new(path, &file)?.read_all(|_| Ok(()))
+    SnapshotReader::new(path, &file)?.verify()
 }
 
 impl SnapshotFile {
     /// Opens a file and verifies all of it.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         let file = File::open(path).map_err(|e| StoreError::io("open", path, e))?;
-        let info = SnapshotReader::new(path, &file)?.read_all(|_| Ok(()))?;
+        let info = SnapshotReader::new(path, &file)?.verify()?;
         Ok(Self {
             path: path.to_path_buf(),
             file: Arc::new(file),
@@ -63,14 +63,13 @@ impl SnapshotFile {
         &self.path
     }
 
-    /// Reads the chunks in order, verifying them again.
-    pub fn chunks(&self) -> Result<Vec<Bytes>, StoreError> {
-        let mut chunks = Vec::new();
-        SnapshotReader::new(&self.path, &self.file)?.read_all(|chunk| {
-            chunks.push(chunk);
-            Ok(())
-        })?;
-        Ok(chunks)
+    /// Returns a reader of the concatenated chunks, which holds one at a time. It verifies each
+    /// chunk again, and the whole file before it reports the end.
+    pub fn body(&self) -> Result<impl Read + '_, StoreError> {
+        Ok(BodyReader {
+            file: Some(SnapshotReader::new(&self.path, &self.file)?),
+            chunk: Cursor::default(),
+        })
     }
 
     /// Reads up to `length` raw bytes at `offset`. Returns no bytes at the end of the file.
@@ -84,12 +83,35 @@ impl SnapshotFile {
     }
 }
 
+struct BodyReader<'a> {
+    /// `None` once the trailer is verified.
+    file: Option<SnapshotReader<'a>>,
+    chunk: Cursor<Vec<u8>>,
+}
+
+impl Read for BodyReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.chunk.position() == self.chunk.get_ref().len() as u64
+            && let Some(file) = &mut self.file
+        {
+            if let Some(chunk) = file.next_chunk()? {
+                self.chunk = Cursor::new(chunk);
+            } else {
+                file.read_trailer()?;
+                self.file = None;
+            }
+        }
+        self.chunk.read(buffer)
+    }
+}
+
 /// A single verifying pass over a file. Uses positional reads, so that the handle can be shared.
 struct SnapshotReader<'a> {
     path: &'a Path,
     input: BufReader<OffsetReader<'a>>,
     digest: digest::Context,
     bytes_read: u64,
+    chunks: u64,
     header: SnapshotHeader,
 }
 
@@ -99,7 +121,7 @@ struct OffsetReader<'a> {
 }
 
 impl Read for OffsetReader<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.file.read_at(buffer, self.offset)?;
         self.offset += read as u64;
         Ok(read)
@@ -113,6 +135,7 @@ impl<'a> SnapshotReader<'a> {
             input: BufReader::new(OffsetReader { file, offset: 0 }),
             digest: digest::Context::new(&digest::SHA256),
             bytes_read: 0,
+            chunks: 0,
             header: SnapshotHeader {
                 cluster: String::new(),
                 level: 0,
@@ -129,32 +152,32 @@ impl<'a> SnapshotReader<'a> {
         Ok(reader)
     }
 
-    fn read_all(
-        mut self,
-        mut on_chunk: impl FnMut(Bytes) -> Result<(), StoreError>,
-    ) -> Result<SnapshotInfo, StoreError> {
-        let mut chunks = 0;
-        loop {
-            let length = self.read_u32()? as usize;
-            if length == 0 {
-                break;
-            }
-            if length > MAX_CHUNK_BYTES {
-                return Err(self.corrupt(format!("chunk {chunks} has an invalid length")));
-            }
-            let expected = self.read_u32()?;
-            let mut data = vec![0; length];
-            self.read_hashed(&mut data)?;
-            if checksum(chunks, &data) != expected {
-                return Err(self.corrupt(format!("chunk {chunks} has a checksum mismatch")));
-            }
-            chunks += 1;
-            on_chunk(data.into())?;
-        }
-        self.read_trailer(chunks)
+    fn verify(mut self) -> Result<SnapshotInfo, StoreError> {
+        while self.next_chunk()?.is_some() {}
+        self.read_trailer()
     }
 
-    fn read_trailer(mut self, chunks: u64) -> Result<SnapshotInfo, StoreError> {
+    /// Returns the next chunk, or `None` if the trailer follows.
+    fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, StoreError> {
+        let (number, length) = (self.chunks, self.read_u32()? as usize);
+        if length == 0 {
+            return Ok(None);
+        }
+        if length > MAX_CHUNK_BYTES {
+            return Err(self.corrupt(format!("chunk {number} has an invalid length")));
+        }
+        let expected = self.read_u32()?;
+        let mut data = vec![0; length];
+        self.read_hashed(&mut data)?;
+        if checksum(number, &data) != expected {
+            return Err(self.corrupt(format!("chunk {number} has a checksum mismatch")));
+        }
+        self.chunks += 1;
+        Ok(Some(data))
+    }
+
+    fn read_trailer(&mut self) -> Result<SnapshotInfo, StoreError> {
+        let chunks = self.chunks;
         let mut count = [0; 8];
         self.read_hashed(&mut count)?;
         if u64::from_le_bytes(count) != chunks {
@@ -175,7 +198,7 @@ impl<'a> SnapshotReader<'a> {
             return Err(self.corrupt("it has trailing data".into()));
         }
         Ok(SnapshotInfo {
-            header: self.header,
+            header: self.header.clone(),
             chunks,
             bytes: self.bytes_read,
             sha256,
@@ -190,7 +213,7 @@ impl<'a> SnapshotReader<'a> {
 
     fn read_hashed(&mut self, bytes: &mut [u8]) -> Result<(), StoreError> {
         self.input.read_exact(bytes).map_err(|e| match e.kind() {
-            std::io::ErrorKind::UnexpectedEof => StoreError::corrupt(self.path, "it is truncated"),
+            io::ErrorKind::UnexpectedEof => StoreError::corrupt(self.path, "it is truncated"),
             _ => StoreError::io("read", self.path, e),
         })?;
         self.digest.update(bytes);

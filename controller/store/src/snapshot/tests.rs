@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
+use std::io::Read;
 
 use super::*;
 use crate::file_system::Disk;
@@ -33,6 +34,12 @@ fn open(path: &Path) -> SnapshotStore {
     SnapshotStore::open(path, Arc::new(Disk)).unwrap()
 }
 
+fn read_body(file: &SnapshotFile) -> io::Result<Vec<u8>> {
+    let mut body = Vec::new();
+    file.body()?.read_to_end(&mut body)?;
+    Ok(body)
+}
+
 fn file_count(path: &Path) -> usize {
     fs::read_dir(path).unwrap().count()
 }
@@ -48,8 +55,21 @@ fn snapshot_round_trips_and_the_previous_one_is_retained() {
     assert_eq!(file_count(dir.path()), RETAINED_SNAPSHOTS);
     let current = open(dir.path()).current().unwrap();
     assert_eq!(current.header(), &header(30));
-    assert_eq!(current.chunks().unwrap().concat(), body(30));
+    assert_eq!(read_body(&current).unwrap(), body(30));
     assert_eq!(inspect(current.path()).unwrap(), *current.info());
+}
+
+#[test]
+fn damage_after_opening_fails_the_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = publish(&open(dir.path()), 10).unwrap();
+    let intact = fs::read(file.path()).unwrap();
+    for offset in [intact.len() / 2, intact.len() - 1] {
+        let mut damaged = intact.clone();
+        damaged[offset] ^= 1;
+        fs::write(file.path(), damaged).unwrap();
+        assert!(read_body(&file).is_err(), "{offset}");
+    }
 }
 
 #[test]

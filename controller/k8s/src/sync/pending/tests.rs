@@ -54,7 +54,7 @@ fn with_pods(count: usize) -> (PendingChanges, TestLog) {
     let (mut pending, mut log) = (PendingChanges::default(), TestLog::new());
     pending.apply_list(WatchedKind::Namespaces, vec![shop()], &log.state);
     let items = (0..count).map(|number| pod(&format!("pod-{number:03}"), 1));
-    pending.apply_list(WatchedKind::Pods, items.collect(), &log.state);
+    pending.apply_list(WatchedKind::Pods, items, &log.state);
     commit_all(&mut pending, &mut log);
     assert_eq!(pods(&log).len(), count);
     (pending, log)
@@ -267,11 +267,11 @@ fn mass_deletion_needs_a_second_list() {
     assert_eq!(pods(&log).len(), 40);
     // A list that lacks different objects is also unconfirmed.
     let others = (0..20).map(|number| pod(&format!("pod-{number:03}"), 1));
-    let outcome = pending.apply_list(WatchedKind::Pods, others.collect(), &log.state);
+    let outcome = pending.apply_list(WatchedKind::Pods, others, &log.state);
     assert_eq!(outcome, unconfirmed);
     // A list that lacks no more than the previous one is accepted. Objects that reappeared stay.
     let last = (0..22).map(|number| pod(&format!("pod-{number:03}"), 1));
-    let outcome = pending.apply_list(WatchedKind::Pods, last.collect(), &log.state);
+    let outcome = pending.apply_list(WatchedKind::Pods, last, &log.state);
     assert_eq!(outcome, ListOutcome::Accepted);
     commit_all(&mut pending, &mut log);
     assert_eq!(pods(&log).len(), 22);
@@ -285,7 +285,7 @@ fn second_list_confirms_despite_a_few_more_deletions() {
     let (mut pending, mut log) = with_pods(40);
     let mut without = |first: usize| {
         let items = (first..40).map(|number| pod(&format!("pod-{number:03}"), 1));
-        pending.apply_list(WatchedKind::Pods, items.collect(), &log.state)
+        pending.apply_list(WatchedKind::Pods, items, &log.state)
     };
     assert_ne!(without(20), ListOutcome::Accepted);
     assert_eq!(without(22), ListOutcome::Accepted);
@@ -454,4 +454,17 @@ fn fields_of_level_2_are_committed_only_once_the_level_has_risen() {
     commit_all(&mut pending, &mut log);
     assert_eq!(stored(&log), (true, 1, 1));
     assert!(pending.is_empty());
+}
+
+#[test]
+fn a_list_holds_an_unchanged_pod_only_if_a_proposal_may_still_change_it() {
+    let (mut pending, mut log) = with_pods(1);
+    pending.apply_list(WatchedKind::Pods, [pod("pod-000", 2)], &log.state);
+    assert!(pending.is_empty());
+    pending.delete(key("pod-000"));
+    let timed_out = pending.next_batch(1, &log.state);
+    pending.apply_list(WatchedKind::Pods, [pod("pod-000", 3)], &log.state);
+    log.run(Command::Observe(timed_out));
+    commit_all(&mut pending, &mut log);
+    assert_eq!(pods(&log), ["pod-000"]);
 }

@@ -14,10 +14,11 @@ use crate::status::writer::AckSource;
 use crate::stub;
 use crate::sync::K8sSyncMetrics;
 use crate::sync::metrics::KindLabels;
+use crate::sync::pending::ItemKey;
 use controller_core::consensus::testing::FakeConsensus;
 use controller_core::consensus::{Consensus, ConsensusError};
 use controller_model::testing::observe::{k8s_service, pod, source};
-use controller_model::{Command, Instance, ObjectKey, Observe, ObservedObject};
+use controller_model::{Command, Instance, Name, ObjectKey, Observe, ObservedObject};
 
 #[derive(Debug)]
 struct NoClients;
@@ -108,8 +109,10 @@ async fn slow_list_does_not_block_writes() {
             let _context = runtime.enter();
             let mut session = SyncSession::new(&syncer, 1, "mesh.local".to_owned());
             session.localities = Arc::clone(&localities);
-            let kinds = [WatchedKind::Slices, WatchedKind::Pods];
-            let lists = kinds.map(|kind| WatchEvent::List(kind, Vec::new()));
+            let lists = [
+                WatchEvent::List(WatchedKind::Slices, Vec::new()),
+                WatchEvent::PodList(PodList::default()),
+            ];
             let source = stream::iter([Vec::from(lists)]).chain(stream::pending());
             let mut watches = WatchSet::default();
             watches.insert(WatchedKind::Pods, source.boxed());
@@ -157,6 +160,11 @@ async fn failed_proposal_is_retried_without_blocking_the_watches() {
     assert!(session.retry_at.take().is_some());
     commit_pending(&mut session, &log).await;
     assert!(is_known());
+    assert_eq!(
+        syncer.metrics.batches.get(),
+        2,
+        "a barrier precedes the retry"
+    );
 }
 
 #[tokio::test]
@@ -219,9 +227,7 @@ async fn listed_pods_get_the_current_locality_of_their_node() {
     session
         .pending
         .upsert(ObservedItem::Namespace("shop".to_owned()));
-    // This pod was deleted while no watch was running.
-    let (gone, here) = (Name::new("shop", "web-0"), Name::new("shop", "web-1"));
-    session.pod_nodes.insert(gone, "n1".to_owned());
+    let here = Name::new("shop", "web-1");
     // At the end of the list, the node is known, has moved, or is not known yet.
     for (node, expected) in [
         (Some("eu/a"), "eu/a"),
@@ -235,13 +241,31 @@ async fn listed_pods_get_the_current_locality_of_their_node() {
             locality: String::new(),
             ..pod("web-1", source("p1", 1))
         };
-        let list = WatchEvent::List(WatchedKind::Pods, vec![ObservedItem::Pod(Box::new(read))]);
-        session.handle_events(vec![list], &log.current());
+        let mut list = PodList::default();
+        list.push(&read);
+        session.handle_events(vec![WatchEvent::PodList(list)], &log.current());
         commit_pending(&mut session, &log).await;
         let now = log.current();
         let locality = &now.mesh().instances().get(&here).unwrap().instance.locality;
         assert_eq!(locality, expected);
-        assert!(session.pod_nodes.keys().eq([&here]));
+    }
+    // A node's change reaches committed and pending pods, and does not revive a deleted one.
+    let node = "n1".to_owned();
+    let added = Box::new(Instance {
+        node,
+        ..pod("web-2", source("p2", 1))
+    });
+    for (event, locality, count) in [
+        (WatchEvent::Upserted(ObservedItem::Pod(added)), "eu/c", 2),
+        (WatchEvent::Deleted(ItemKey::Pod(here)), "eu/d", 1),
+    ] {
+        let moved = WatchEvent::NodeLocality("n1".to_owned(), locality.to_owned());
+        session.handle_events(vec![event, moved], &log.current());
+        commit_pending(&mut session, &log).await;
+        let now = log.current();
+        let pods = now.mesh().instances().values();
+        let localities = Vec::from_iter(pods.map(|it| it.instance.locality.as_str()));
+        assert_eq!(localities, vec![locality; count]);
     }
 }
 
