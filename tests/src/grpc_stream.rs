@@ -5,7 +5,7 @@ use anyhow::Context;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
-use http::Request;
+use http::{HeaderMap, Request};
 use prost::Message;
 use tonic::{Code, Status};
 
@@ -60,19 +60,28 @@ impl GrpcStream {
             .context("closing a gRPC stream")
     }
 
+    /// Waits for the response headers. Call it at most once, before [`GrpcStream::next`].
+    pub async fn headers(&mut self) -> Result<HeaderMap, Status> {
+        let head = self.head.as_mut();
+        let response = head
+            .ok_or_else(|| Status::unknown("the headers were already read"))?
+            .await;
+        self.head = None;
+        let (head, body) = response.map_err(to_status)?.into_parts();
+        if let Some(status) = Status::from_header_map(&head.headers) {
+            return Err(status);
+        }
+        self.body = Some(body);
+        Ok(head.headers)
+    }
+
     /// Receives the bytes of the next message.
     ///
     /// # Errors
     /// The status with which the server closed the stream, or `Unknown` if the connection failed.
     pub async fn next(&mut self) -> Result<Bytes, Status> {
-        if let Some(head) = &mut self.head {
-            let response = head.await;
-            self.head = None;
-            let response = response.map_err(to_status)?;
-            if let Some(status) = Status::from_header_map(response.headers()) {
-                return Err(status);
-            }
-            self.body = Some(response.into_body());
+        if self.head.is_some() {
+            self.headers().await?;
         }
         let body = self
             .body

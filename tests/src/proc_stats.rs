@@ -111,6 +111,26 @@ pub fn descriptors(pid: u32) -> anyhow::Result<usize> {
     Ok(open.count())
 }
 
+/// Returns the number of established TCP connections that an IPv4 listener has accepted.
+pub fn connections(listener: std::net::SocketAddr) -> anyhow::Result<usize> {
+    let std::net::IpAddr::V4(ip) = listener.ip() else {
+        anyhow::bail!("{listener} is not an IPv4 address");
+    };
+    let local = format!(
+        "{:08X}:{:04X}",
+        u32::from_ne_bytes(ip.octets()),
+        listener.port()
+    );
+    let is_accepted = |line: &&str| {
+        let mut fields = line.split_whitespace();
+        fields.nth(1) == Some(&local) && fields.nth(1) == Some("01")
+    };
+    Ok(std::fs::read_to_string("/proc/net/tcp")?
+        .lines()
+        .filter(is_accepted)
+        .count())
+}
+
 /// Raises the open file limit of this process and its children to the hard limit, and returns it.
 pub fn raise_open_files() -> anyhow::Result<u64> {
     let limit = getrlimit(Resource::Nofile);

@@ -12,4 +12,5 @@ mod fleet;
 pub use api_server::SimulatedApiServer;
 pub use fleet::SimulatedFleet;
 pub use proxy::Observations;
+pub use reports::TRAFFIC_PATH;
 pub use topology::{SimulatedPod, Topology, unix_millis};

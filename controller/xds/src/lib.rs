@@ -32,7 +32,7 @@ pub use invalidation::{Invalidation, InvalidationKey, invalidate};
 pub use key_refresh::KeyRefreshService;
 pub use loads::LoadReportService;
 pub use lookup::{client_location, located_endpoints, native_resource};
-pub use server::{DiscoveryService, NodeFilter, ResourceHashes, XdsServer};
+pub use server::{DiscoveryService, NodeFilter, ReportServer, ResourceHashes, XdsServer};
 pub use shares::ShareService;
 pub use traffic::TrafficReportService;
 pub use translate::native::{DEFAULT_TTL_SECONDS, egress_policy};

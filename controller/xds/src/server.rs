@@ -8,6 +8,8 @@
 pub(super) mod auth;
 mod memory_quota;
 mod frames;
+pub(super) mod message_reader;
+pub(super) mod reports;
 mod read_barrier;
 mod partition;
 mod metrics;
@@ -43,6 +45,7 @@ use self::metrics::XdsMetrics;
 use self::partition::PartitionState;
 use self::query::QueryBroadcaster;
 use self::read_barrier::ReadBarrier;
+pub use self::reports::ReportServer;
 pub use self::service::DiscoveryService;
 use self::stream::{STUCK_TIMEOUT, stuck_status};
 use super::cache::{MeshSnapshot, ResourceCache};

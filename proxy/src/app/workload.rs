@@ -187,7 +187,7 @@ impl RunningWorkload {
             self.controllers.clone(),
             xds_workload(&self.config),
             self.identity.clone(),
-            self.xds.snapshots().clone(),
+            &self.xds,
             xds::ReportSources {
                 metrics: self.metrics.clone(),
                 traffic: self.traffic.clone(),

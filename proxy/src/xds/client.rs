@@ -6,9 +6,9 @@ use super::gateway::{GatewayEvent, GatewayState, GatewayStream, KeyBackup};
 use super::persist::{Persister, SAVE_DELAY, SAVE_INDEX_DELAY};
 use super::resolver::{XdsHandle, XdsStatus};
 use super::state::XdsState;
-use super::stream::{IDLE_TIMEOUT, XdsStreamError, open, recv, send, sleep_until};
+use super::stream::{IDLE_TIMEOUT, XdsConnection, XdsStreamError, open, recv, send, sleep_until};
 use super::workload::WorkloadInfo;
-use proxy_control::controllers::{Controllers, connect};
+use proxy_control::controllers::{CONNECT_TIMEOUT, Controllers, connect_within};
 use proxy_control::identity::{Credentials, Identity, now};
 use proxy_core::config::HostPort;
 use proxy_core::telemetry::logging::describe;
@@ -36,6 +36,9 @@ use xds_api::workload_digest::WorkloadDigest;
 /// when one dies. It stays low, so that changes arrive within two seconds after a full outage.
 const BACKOFF: Backoff =
     Backoff::jittered(Duration::from_millis(100), Duration::from_millis(1_500));
+/// The connect timeout doubles up to this while attempts reach it. The controllers are then busy
+/// with a whole mesh, and queue a connection for this long. More attempts would only slow them.
+const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Queued requests: enough for a stream's initial requests and some ACKs.
 const REQUEST_BUFFER: usize = 16;
 /// The timeout for a revalidation that a caller waits for. Both a response and a failover normally
@@ -174,6 +177,7 @@ async fn run_client(
         persister: Persister::new(disk, settings.digest, settings.handover.clone()),
         settings,
         xds,
+        connect_timeout: CONNECT_TIMEOUT,
         paused_until: None,
         response_deadline: None,
         deferred_ack: DeferredAck::Nothing,
@@ -193,6 +197,7 @@ struct ClientTask {
     settings: XdsSettings,
     xds: XdsHandle,
     persister: Persister,
+    connect_timeout: Duration,
     /// The time until which subscription changes are paused.
     paused_until: Option<Instant>,
     /// The deadline for the response to a pending revalidation.
@@ -239,6 +244,11 @@ impl ClientTask {
         let before = self.xds.shared.status.borrow().accepted;
         let reason = self.run_stream(controller, &credentials).await;
         self.state.disconnect();
+        // Open streams of reports continue until they can move to the next connection.
+        self.xds.shared.connection.send_if_modified(|connection| {
+            *connection = None;
+            false
+        });
         self.xds.shared.subscriptions.set_connected(false);
         let error = describe(&reason);
         let was_connected = self.xds.shared.status.borrow().controller.is_some();
@@ -266,7 +276,14 @@ impl ClientTask {
         controller: &HostPort,
         credentials: &Arc<Credentials>,
     ) -> XdsStreamError {
-        let channel = match connect(controller, credentials.controller_tls()).await {
+        let (limit, started) = (self.connect_timeout, Instant::now());
+        let connected = connect_within(limit, controller, credentials.controller_tls()).await;
+        self.connect_timeout = if connected.is_err() && started.elapsed() >= limit {
+            MAX_CONNECT_TIMEOUT.min(2 * limit)
+        } else {
+            CONNECT_TIMEOUT
+        };
+        let channel = match connected {
             Ok(channel) => channel,
             Err(error) => return error.into(),
         };
@@ -297,11 +314,16 @@ impl ClientTask {
                 return XdsStreamError::Closed;
             }
         }
-        let responses = match open(channel, outgoing).await {
-            Ok(responses) => responses,
+        let (responses, can_multiplex) = match open(channel.clone(), outgoing).await {
+            Ok(opened) => opened,
             Err(reason) => return reason,
         };
         info!(%controller, "connected to controller");
+        self.xds.shared.connection.send_replace(Some(XdsConnection {
+            controller: controller.clone(),
+            credentials: Arc::clone(credentials),
+            channel: can_multiplex.then_some(channel),
+        }));
         self.xds.shared.subscriptions.set_connected(true);
         self.response_deadline = None;
         self.deferred_ack = DeferredAck::Nothing;

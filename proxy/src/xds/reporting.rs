@@ -1,9 +1,12 @@
-//! The connection for load reports, traffic statistics and rate limit shares. It is separate from
-//! the xDS connection, so that reports never delay configuration.
+//! Selects the connection for load reports, traffic statistics and rate limit shares.
+//!
+//! They use the xDS connection, whose flow control windows keep them from blocking configuration.
+//! They get their own if that controller is older, or does not serve them.
 
 use super::lrs::{LoadReporter, LrsStream};
+use super::resolver::XdsHandle;
 use super::shares::ShareClient;
-use super::stream::XdsStreamError;
+use super::stream::{XdsConnection, XdsStreamError};
 use super::traffic::TrafficReporter;
 use super::workload::WorkloadInfo;
 use proxy_control::controllers::{Controllers, connect};
@@ -14,16 +17,25 @@ use proxy_core::telemetry::metrics::Metrics;
 use proxy_core::telemetry::traffic::TrafficMonitor;
 use proxy_core::util::supervise::Tasks;
 use proxy_data_path::rate_limit::RateLimiter;
-use proxy_rules::snapshot::Snapshot;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
+use tonic::Code;
+use tonic::transport::Channel;
 use tracing::{debug, info};
 use xds_api::backoff::Backoff;
 
 /// The backoff range between rounds over all controllers. Counts accumulate until reported.
 const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(500), Duration::from_secs(30));
+/// How long reports wait for an xDS stream before they open their own connection. After an outage,
+/// their handshakes would delay the configuration of other proxies.
+const XDS_WAIT: Duration = Duration::from_secs(60);
+/// The longest delay before reports leave the xDS connection, because a controller rejects those of
+/// all its proxies at once.
+const FALLBACK_SPREAD: Duration = Duration::from_secs(10);
+/// Reports try to return to the xDS connection after one to two times this.
+const RETURN_AFTER: Duration = Duration::from_secs(300);
 /// How long the last report may delay the exit of the process.
 const FINAL_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -39,20 +51,23 @@ pub(crate) struct ReportSources {
 }
 
 /// Starts reporting after the first certificate and the first snapshot. There is no traffic to
-/// report earlier, and another connection would delay an application that waits for the sidecar.
+/// report earlier, and more streams would delay an application that waits for the sidecar.
 pub(crate) fn start_reporting(
     controllers: Controllers,
     workload: WorkloadInfo,
     mut identity: Identity,
-    mut snapshots: watch::Receiver<Arc<Snapshot>>,
+    xds: &XdsHandle,
     sources: ReportSources,
     tasks: &Tasks,
 ) {
     let stopping = tasks.stopping();
+    let mut snapshots = xds.shared.snapshots.subscribe();
+    let connections = xds.shared.connection.subscribe();
     let mut reporter = Reporter {
         controllers,
         workload,
-        credentials: identity.credentials(),
+        identity: identity.clone(),
+        backoff: BACKOFF,
         loads: LoadReporter::new(sources.metrics.loads().clone()),
         traffic: TrafficReporter::new(sources.traffic),
         shares: ShareClient {
@@ -70,7 +85,7 @@ pub(crate) fn start_reporting(
         };
         let stopping = reporter.stopping.clone();
         if stopping.run_until_cancelled(configured).await.is_some() {
-            reporter.run().await;
+            reporter.run(connections).await;
         }
     };
     tasks.spawn_vital("reports", async move {
@@ -88,67 +103,210 @@ pub(crate) fn start_reporting(
 struct Reporter {
     controllers: Controllers,
     workload: WorkloadInfo,
-    credentials: watch::Receiver<Option<Arc<Credentials>>>,
+    identity: Identity,
+    backoff: Backoff,
     loads: LoadReporter,
     traffic: TrafficReporter,
     shares: ShareClient,
     stopping: CancellationToken,
 }
 
+/// The end of one attempt to report.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ReportOutcome {
+    /// The streams have closed, and the same controller may accept new ones.
+    Interrupted,
+    /// The streams have not opened in time.
+    Unresponsive,
+    /// The controller has not accepted the streams.
+    Rejected,
+    /// The controller grants no shares, so it may be partitioned.
+    NoShares,
+    /// Unread reports still occupy the connection's window, so further streams could exhaust it.
+    Stalled,
+}
+
+impl ReportOutcome {
+    /// Returns the longest delay until reports leave the xDS connection, or `None` if they stay.
+    fn fallback_spread(self) -> Option<Duration> {
+        match self {
+            // The xDS stream leaves a hung controller, and busy ones need no more handshakes.
+            Self::Interrupted | Self::Unresponsive => None,
+            Self::Rejected | Self::Stalled => Some(FALLBACK_SPREAD),
+            // Rate limits are inexact until another controller grants shares.
+            Self::NoShares => Some(FALLBACK_SPREAD / 10),
+        }
+    }
+}
+
+/// Returns a random part of `range`.
+fn jitter(range: Duration) -> Duration {
+    Backoff::jittered(range, range).next_delay()
+}
+
+/// Waits for an xDS connection that makes reports move. With older controllers, only a new
+/// certificate does. Returns `None` if the xDS client is gone.
+fn next_connection(
+    connections: &mut watch::Receiver<Option<XdsConnection>>,
+) -> impl Future<Output = Option<()>> {
+    let separate_chain = |connections: &mut watch::Receiver<Option<XdsConnection>>| {
+        let xds = connections.borrow_and_update().clone()?;
+        xds.channel.is_none().then(|| xds.credentials.chain.clone())
+    };
+    let before = separate_chain(connections);
+    async move {
+        loop {
+            connections.changed().await.ok()?;
+            if before.is_none() || separate_chain(connections) != before {
+                return Some(());
+            }
+        }
+    }
+}
+
 impl Reporter {
-    /// Opens one connection after another, until the process stops.
-    async fn run(&mut self) {
-        let mut backoff = BACKOFF;
-        let mut last = None;
+    /// Follows the xDS stream from one connection to the next, until the process stops.
+    async fn run(&mut self, mut connections: watch::Receiver<Option<XdsConnection>>) {
+        let current = connections.clone();
+        let mut retry_at = Instant::now();
+        loop {
+            let moved = next_connection(&mut connections);
+            let stopping = self.stopping.clone();
+            tokio::select! {
+                () = self.report_with_retries(&current, &mut retry_at) => return,
+                Some(Some(())) = stopping.run_until_cancelled(moved) => {}
+            }
+        }
+    }
+
+    /// Reports until the process stops. `retry_at` outlives a call, so that the proxies do not all
+    /// resend their statistics while others still wait for configuration.
+    async fn report_with_retries(
+        &mut self,
+        connections: &watch::Receiver<Option<XdsConnection>>,
+        retry_at: &mut Instant,
+    ) {
+        let (mut last, mut had_xds_at) = (None, Instant::now());
+        let mut outcome = ReportOutcome::Interrupted;
         while !self.stopping.is_cancelled() {
-            let mut is_renewed = false;
-            for controller in self.controllers.shuffled_after(last.as_ref()).await {
-                let mut is_open = false;
-                if let Err(error) = self.report_to(&controller, &mut is_open).await {
-                    // The xDS stream to the same controllers already logs a warning.
-                    debug!(%controller, error = describe(&error), "reporting stream failed");
-                    is_renewed = matches!(error, XdsStreamError::Renewed);
+            self.lease_shares_until(*retry_at, connections).await;
+            let connection = connections.borrow().clone();
+            if let Some(xds) = connection {
+                if let Some(channel) = xds.channel.filter(|_| outcome != ReportOutcome::Stalled) {
+                    outcome = self
+                        .report_on(channel, &xds.controller, &xds.credentials)
+                        .await;
+                    if let Some(spread) = outcome.fallback_spread() {
+                        self.lease_shares_until(Instant::now() + jitter(spread), connections)
+                            .await;
+                        let elsewhere = self.report_separately(Some(&xds.controller), &mut last);
+                        timeout(RETURN_AFTER + jitter(RETURN_AFTER), elsewhere)
+                            .await
+                            .ok();
+                    }
+                } else {
+                    self.report_separately(None, &mut last).await;
                 }
-                if is_open {
-                    last = Some(controller);
-                    backoff.reset();
-                    break;
+                had_xds_at = Instant::now();
+            } else if had_xds_at.elapsed() >= XDS_WAIT {
+                self.report_separately(None, &mut last).await;
+            }
+            *retry_at = Instant::now() + self.backoff.next_delay();
+        }
+    }
+
+    /// Waits until the deadline, or until the process stops. Rate limits cannot wait, so their
+    /// shares use the xDS connection meanwhile.
+    async fn lease_shares_until(
+        &mut self,
+        deadline: Instant,
+        connections: &watch::Receiver<Option<XdsConnection>>,
+    ) {
+        let connection = connections.borrow().clone();
+        let leasing = async {
+            match connection {
+                Some(XdsConnection {
+                    channel: Some(channel),
+                    credentials,
+                    ..
+                }) => {
+                    let node = self.workload.claim(&credentials).to_node();
+                    self.shares.run(channel, node).await
                 }
+                _ => std::future::pending().await,
             }
-            // Until the next stream opens, the statistics lack this proxy's ejections.
-            if is_renewed {
-                continue;
+        };
+        tokio::select! {
+            biased;
+            () = self.stopping.cancelled() => {}
+            () = sleep_until(deadline) => {}
+            _ = leasing => {}
+        }
+    }
+
+    /// Reports on a new connection to the first controller that accepts, and stores that in `last`.
+    async fn report_separately(&mut self, except: Option<&HostPort>, last: &mut Option<HostPort>) {
+        let mut order = self.controllers.shuffled_after(last.as_ref()).await;
+        // A single address may belong to a load balancer.
+        if order.len() > 1 {
+            order.retain(|controller| Some(controller) != except);
+        }
+        for controller in order {
+            let Some(credentials) = self.identity.current() else {
+                return;
+            };
+            let outcome = match connect(&controller, credentials.controller_tls()).await {
+                Ok(channel) => self.report_on(channel, &controller, &credentials).await,
+                Err(error) => {
+                    debug!(error = describe(&error), "cannot connect for reports");
+                    continue;
+                }
+            };
+            if !matches!(
+                outcome,
+                ReportOutcome::Rejected | ReportOutcome::Unresponsive
+            ) {
+                *last = Some(controller);
+                return;
             }
-            let delay = tokio::time::sleep(backoff.next_delay());
-            self.stopping.run_until_cancelled(delay).await;
         }
     }
 
     /// Reports to one controller, until a stream closes or the final report has been sent.
-    async fn report_to(
+    async fn report_on(
         &mut self,
+        channel: Channel,
         controller: &HostPort,
-        is_open: &mut bool,
-    ) -> Result<(), XdsStreamError> {
-        let Some(credentials) = self.credentials.borrow_and_update().clone() else {
-            return Ok(());
+        credentials: &Credentials,
+    ) -> ReportOutcome {
+        let node = self.workload.claim(credentials).to_node();
+        let (mut is_open, backoff) = (false, self.backoff);
+        let reporting = async {
+            let loads = LrsStream::open(channel.clone(), node.clone()).await?;
+            is_open = true;
+            self.backoff.reset();
+            info!(%controller, "sending load reports");
+            tokio::select! {
+                Err(error) = self.loads.run(loads) => Err(error),
+                error = self.shares.run(channel.clone(), node.clone()) => Err(error),
+                result = self.traffic.run(channel, node, &self.stopping) => result,
+            }
         };
-        let channel = connect(controller, credentials.controller_tls()).await?;
-        let node = self.workload.claim(&credentials).to_node();
-        let loads = LrsStream::open(channel.clone(), node.clone()).await?;
-        *is_open = true;
-        info!(%controller, "sending load reports");
-        // A change of the trust roots alone needs no new connection.
-        let renewed = self.credentials.wait_for(|current| {
-            current
-                .as_ref()
-                .is_some_and(|current| current.chain != credentials.chain)
-        });
-        tokio::select! {
-            Err(error) = self.loads.run(loads) => Err(error),
-            error = self.shares.run(channel.clone(), node.clone()) => Err(error),
-            result = self.traffic.run(channel, node, &self.stopping) => result,
-            Ok(()) = async { renewed.await.map(drop) } => Err(XdsStreamError::Renewed),
+        let Err(error) = reporting.await else {
+            return ReportOutcome::Interrupted;
+        };
+        debug!(%controller, error = describe(&error), "reporting stream failed");
+        match error {
+            XdsStreamError::ReportsUnread(_) => ReportOutcome::Stalled,
+            XdsStreamError::Shares(_) => ReportOutcome::NoShares,
+            XdsStreamError::Status(status)
+                if !is_open || status.code() == Code::ResourceExhausted =>
+            {
+                self.backoff = backoff;
+                ReportOutcome::Rejected
+            }
+            _ if !is_open => ReportOutcome::Unresponsive,
+            _ => ReportOutcome::Interrupted,
         }
     }
 }

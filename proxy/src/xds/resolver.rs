@@ -1,5 +1,6 @@
 //! The handle to the xDS client: the current snapshot, on-demand name resolution and stream status.
 
+use super::stream::XdsConnection;
 use super::subscriptions::{SubscriptionState, Subscriptions};
 use proxy_rules::snapshot::{
     DestinationResolver, GatewayPorts, Host, InUse, InboundStatus, Resolution, ResolveFuture,
@@ -52,6 +53,8 @@ pub(crate) enum XdsLookup<T> {
 pub(super) struct XdsShared {
     pub(super) snapshots: watch::Sender<Arc<Snapshot>>,
     pub(super) status: watch::Sender<XdsStatus>,
+    /// The current connection. Only a new one notifies the receivers.
+    pub(super) connection: watch::Sender<Option<XdsConnection>>,
     pub(super) inbound_status: watch::Sender<InboundStatus>,
     pub(super) subscriptions: Subscriptions,
     /// Wakes the client task when the subscriptions change.

@@ -70,7 +70,7 @@ impl ShareClient {
                 };
                 policy.lose_leader();
                 if granted_at.elapsed() > FAILOVER_AFTER {
-                    return XdsStreamError::Status(status);
+                    return XdsStreamError::Shares(status);
                 }
                 debug!(reason = status.message(), "keeping the last shares");
             }

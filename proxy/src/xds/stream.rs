@@ -2,6 +2,9 @@
 
 use super::state::StaleController;
 use proxy_control::controllers::ChannelError;
+use proxy_control::identity::Credentials;
+use proxy_core::config::HostPort;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -19,6 +22,17 @@ pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(35);
 /// The first wildcard response contains all the dependencies of up to 2,048 listeners.
 const MAX_RESPONSE_SIZE: usize = 256 * 1024 * 1024;
+/// The response header of a controller whose flow control keeps reports from blocking xDS.
+const MULTIPLEX_HEADER: &str = "maille-multiplex";
+
+/// The connection of an open ADS stream.
+#[derive(Debug, Clone)]
+pub(super) struct XdsConnection {
+    pub(super) controller: HostPort,
+    pub(super) credentials: Arc<Credentials>,
+    /// The channel, if it may carry reports too.
+    pub(super) channel: Option<Channel>,
+}
 
 /// The reason why an ADS or reporting stream closed.
 #[derive(Debug, thiserror::Error)]
@@ -41,20 +55,26 @@ pub(super) enum XdsStreamError {
     RulesChanged,
     #[error("the registration has expired; reopening the stream to get the current policies")]
     LeaseExpired,
+    #[error("the controller grants no rate limit shares: {} ({:?})", .0.message(), .0.code())]
+    Shares(Status),
     #[error("cannot fetch the Gateway's private keys: {} ({:?})", .0.message(), .0.code())]
     Keys(Status),
 }
 
+/// Opens the stream. Also returns whether its connection may carry reports.
 pub(super) async fn open(
     channel: Channel,
     outgoing: mpsc::Receiver<DeltaDiscoveryRequest>,
-) -> Result<Streaming<DeltaDiscoveryResponse>, XdsStreamError> {
+) -> Result<(Streaming<DeltaDiscoveryResponse>, bool), XdsStreamError> {
     let mut client = AggregatedDiscoveryServiceClient::new(channel)
         .max_decoding_message_size(MAX_RESPONSE_SIZE)
         .max_encoding_message_size(MAX_RESPONSE_SIZE);
     let opening = client.delta_aggregated_resources(ReceiverStream::new(outgoing));
     match timeout(OPEN_TIMEOUT, opening).await {
-        Ok(Ok(response)) => Ok(response.into_inner()),
+        Ok(Ok(response)) => {
+            let can_multiplex = response.metadata().contains_key(MULTIPLEX_HEADER);
+            Ok((response.into_inner(), can_multiplex))
+        }
         Ok(Err(status)) => Err(XdsStreamError::Status(status)),
         Err(_) => Err(XdsStreamError::Timeout(OPEN_TIMEOUT)),
     }

@@ -3,16 +3,21 @@
 //! controllers are killed at once.
 //!
 //! Run it with `make bench ARGS=scale`. `SIZES` lists the runs as `<pods>:<proxies>`, separated by
-//! commas. `CHURN_SECONDS` sets the length of the steady phase.
+//! commas. `CHURN_SECONDS` sets the length of the steady phase. `BASELINE` adds a run of each size
+//! with other controllers: a directory of binaries, or `released` for the unoptimized build of the
+//! last release that the tests use.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 mod generator;
 mod testbed;
+mod usage;
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use maille_tests::binaries::{Binaries, Release};
 use maille_tests::proc_stats;
 use maille_tests::simulation::{Topology, unix_millis};
 
@@ -27,7 +32,7 @@ const SIZES: &str = "100:100,10000:9000,100000:3000,100000:9000,100000:15000";
 const CHURN_SECONDS: u64 = 60;
 /// The descriptors of a controller that are not for proxies, with room for an uneven spread.
 const SPARE_DESCRIPTORS: u64 = 2_000;
-/// Far beyond the goal of a minute.
+/// Far beyond the goal.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 
 fn main() -> anyhow::Result<()> {
@@ -40,7 +45,8 @@ fn main() -> anyhow::Result<()> {
 
 #[tokio::main(flavor = "current_thread")]
 async fn bench() -> anyhow::Result<()> {
-    // Each proxy has two connections.
+    let binaries = Vec::from_iter([Binaries::get().controller()].into_iter().chain(baseline()));
+    // A proxy has two connections to the controllers of 0.3.0.
     let descriptors = proc_stats::raise_open_files()?.saturating_sub(SPARE_DESCRIPTORS);
     let most = u32::try_from(descriptors / 2 * CONTROLLERS as u64).unwrap_or(u32::MAX);
     let seconds = std::env::var("CHURN_SECONDS").map_or(Ok(CHURN_SECONDS), |it| it.parse());
@@ -61,11 +67,22 @@ async fn bench() -> anyhow::Result<()> {
         if proxies > most {
             println!("\nThe open file limit allows only {most} of {proxies} proxies");
         }
-        let mut testbed = Testbed::start(topology, proxies.min(most)).await?;
-        measure_churn(&mut testbed, duration).await?;
-        measure_restart(&mut testbed).await?;
+        for binary in &binaries {
+            let mut testbed = Testbed::start(binary, topology, proxies.min(most)).await?;
+            measure_churn(&mut testbed, duration).await?;
+            measure_restart(&mut testbed).await?;
+        }
     }
     Ok(())
+}
+
+/// Returns the controller to compare with.
+fn baseline() -> Option<PathBuf> {
+    match std::env::var("BASELINE").ok()?.as_str() {
+        "" => None,
+        "released" => Some(Binaries::released(Release::LAST).controller()),
+        directory => Some(Path::new(directory).join("maille-controller")),
+    }
 }
 
 async fn measure_churn(testbed: &mut Testbed, duration: Duration) -> anyhow::Result<()> {
@@ -93,6 +110,7 @@ async fn measure_churn(testbed: &mut Testbed, duration: Duration) -> anyhow::Res
         "  cores of each controller, and of the simulation: {}",
         Vec::from_iter(cores).join(", ")
     );
+    testbed.print_usage()?;
     print_memory(testbed)?;
     print_errors(&errors);
     Ok(())
@@ -118,7 +136,7 @@ async fn measure_restart(testbed: &mut Testbed) -> anyhow::Result<()> {
         started.elapsed().as_secs_f64(),
     );
     println!(
-        "  after all controllers were killed, {outcome} proxies are current in {seconds:.1} s (goal: 60)"
+        "  after all controllers were killed, {outcome} proxies are current in {seconds:.1} s (goal: 32)"
     );
     let count = issued_at.len();
     issued_at.push(unix_millis());

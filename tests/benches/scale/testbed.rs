@@ -1,5 +1,6 @@
 //! The controllers, the simulated API server and the generators of one run.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -11,6 +12,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::generator::{self, Generator};
+use crate::usage::Usage;
 
 pub(crate) const CONTROLLERS: usize = 3;
 /// Each second, one pod in this many is replaced.
@@ -25,6 +27,8 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(300);
 pub(crate) struct Testbed {
     generators: Vec<Generator>,
     pub(crate) cluster: Cluster,
+    binary: PathBuf,
+    without_proxies: Usage,
     api: SimulatedApiServer,
     topology: Topology,
     /// The slots below this have a proxy.
@@ -36,29 +40,39 @@ pub(crate) struct Testbed {
 
 impl Testbed {
     /// Starts everything, and waits until all proxies have their configuration and report.
-    pub(crate) async fn start(topology: Topology, proxies: u32) -> anyhow::Result<Self> {
+    pub(crate) async fn start(
+        binary: &Path,
+        topology: Topology,
+        proxies: u32,
+    ) -> anyhow::Result<Self> {
         let (pods, services) = (topology.pods, topology.services());
         let rate = rate(topology);
         println!(
             "\n{pods} pods, {services} Services, {proxies} proxies, {rate} pods replaced a second"
         );
+        println!("  controller: {}", binary.display());
+        let empty = Usage::of_empty_mesh(binary).await?;
         let api = SimulatedApiServer::start(topology).await?;
         let watch_api =
             |config: &mut Value| config["kubernetes"] = json!({"kubeconfig": api.kubeconfig()});
         let mut cluster = Cluster::prepare(CONTROLLERS, watch_api).await?;
         let started = Instant::now();
-        (0..CONTROLLERS).try_for_each(|index| cluster.start(index))?;
+        (0..CONTROLLERS).try_for_each(|index| cluster.start_binary(index, binary))?;
         await_pods(&cluster, pods).await?;
         println!(
             "  all controllers have all pods after {:.1?}",
             started.elapsed()
         );
+        let without_proxies = Usage::after_start(&cluster).await?;
+        without_proxies.print_per_pod(empty, pods);
         let addresses = Vec::from_iter(cluster.controllers.iter().map(|it| it.address("xds")));
         let generators = (0..proxies.div_ceil(PROXIES_PER_GENERATOR))
             .map(|_| Generator::start(topology, &addresses));
         let mut testbed = Self {
             generators: generators.collect::<anyhow::Result<_>>()?,
             cluster,
+            binary: binary.to_owned(),
+            without_proxies,
             api,
             topology,
             proxies,
@@ -132,8 +146,13 @@ impl Testbed {
         let processes = self.cluster.controllers.iter_mut();
         try_join_all(processes.filter_map(|it| Some(it.process.take()?.kill()))).await?;
         let changed = self.api.replace(Topology::SHARED_SLOT);
-        (0..CONTROLLERS).try_for_each(|index| self.cluster.start(index))?;
+        (0..CONTROLLERS).try_for_each(|index| self.cluster.start_binary(index, &self.binary))?;
         Ok(changed.created)
+    }
+
+    pub(crate) fn print_usage(&self) -> anyhow::Result<()> {
+        Usage::measure(&self.cluster)?.print_per_proxy(self.without_proxies, self.proxies);
+        Ok(())
     }
 
     /// Returns the highest Raft term.

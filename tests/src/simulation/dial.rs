@@ -15,7 +15,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::grpc_stream::GrpcStream;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const TCP_CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The timeout for the first response of a stream.
+pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The way from one pod to the controllers.
 #[derive(Debug)]
@@ -28,6 +31,7 @@ pub(super) struct Dialer {
 /// An HTTP/2 connection. Dropping it closes it.
 #[derive(Debug)]
 pub(super) struct ControllerConnection {
+    pub(super) controller: SocketAddr,
     send: SendRequest<Bytes>,
     _driver: AbortOnDropHandle<Result<(), h2::Error>>,
 }
@@ -44,20 +48,23 @@ impl Dialer {
         &self,
         controller: SocketAddr,
         tls: &Arc<ClientConfig>,
+        limit: Duration,
     ) -> anyhow::Result<ControllerConnection> {
         let source = Ipv4Addr::from_bits(Ipv4Addr::new(127, 64, 0, 1).to_bits() + self.slot);
         let socket = TcpSocket::new_v4()?;
         socket.bind((source, 0).into())?;
         let connecting = async {
-            let tcp = socket.connect(controller).await?;
+            let tcp = tokio::time::timeout(TCP_CONNECT_TIMEOUT, socket.connect(controller)).await;
+            let tcp = tcp.context("TCP timed out")??;
             tcp.set_nodelay(true)?;
             let name = "maille-controller".try_into()?;
             let tls = TlsConnector::from(Arc::clone(tls)).connect(name, tcp);
             anyhow::Ok(h2::client::handshake(tls.await?).await?)
         };
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(connecting)).await;
+        let connected = tokio::time::timeout(limit, Box::pin(connecting)).await;
         let (send, driver) = connected.context("connecting timed out")??;
         Ok(ControllerConnection {
+            controller,
             send,
             _driver: AbortOnDropHandle::new(tokio::spawn(driver)),
         })

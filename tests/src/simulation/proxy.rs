@@ -1,5 +1,6 @@
-//! One simulated sidecar. Like a real one, it gets and renews a certificate, has one connection for
-//! xDS and one for reports, and backs off between rounds over the controllers.
+//! One simulated sidecar. Like a real one, it gets and renews a certificate, reports on its xDS
+//! connection if the controller allows that, and backs off between rounds over the controllers.
+//! With an older controller it behaves like a sidecar of that release.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -13,7 +14,8 @@ use anyhow::{Context, anyhow};
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use xds_api::backoff::Backoff;
 use xds_api::delta::{Client, Received};
 use xds_api::envoy::config::core::v3::Node;
@@ -21,8 +23,8 @@ use xds_api::maille::v1::{CertifyRequest, CertifyResponse};
 use xds_api::node::{LEVEL, NATIVE_AGENT, NodeInfo};
 use xds_api::type_url::TypeUrl;
 
-use super::dial::Dialer;
-use super::reports::ReportStreams;
+use super::dial::{CONNECT_TIMEOUT, ControllerConnection, Dialer, OPEN_TIMEOUT};
+use super::reports::{ReportHistory, ReportStreams};
 use super::topology::{SimulatedPod, SimulatedService, creation_times, unix_millis};
 use crate::cluster::TRUST_DOMAIN;
 use crate::identity::{self, TestIdentity};
@@ -36,6 +38,11 @@ const XDS_BACKOFF: Backoff =
     Backoff::jittered(Duration::from_millis(100), Duration::from_millis(1_500));
 const REPORT_BACKOFF: Backoff =
     Backoff::jittered(Duration::from_millis(500), Duration::from_secs(30));
+const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long reports wait for an xDS stream before they open their own connection.
+const XDS_WAIT: Duration = Duration::from_secs(60);
+/// The longest delay before rejected reports leave the xDS connection.
+const FALLBACK_SPREAD: Duration = Duration::from_secs(10);
 /// The length to which errors are cut, so that those of different pods count together.
 const ERROR_CHARS: usize = 90;
 
@@ -76,11 +83,50 @@ struct Subscriptions {
     /// The creation time of the newest pod in each set of endpoints.
     newest: BTreeMap<Arc<str>, u64>,
     has_progressed: bool,
+    connect_timeout: Duration,
+    connection: watch::Sender<ReportRoute>,
+}
+
+/// The connection for reports.
+#[derive(Clone)]
+enum ReportRoute {
+    AwaitXds,
+    Shared(Arc<ControllerConnection>),
+    Separate,
+}
+
+/// The reporting state that outlives a stream.
+struct Reporting {
+    history: ReportHistory,
+    backoff: Backoff,
+    retry_at: Instant,
+}
+
+impl Subscriptions {
+    fn has_older_controller(&self) -> bool {
+        matches!(*self.connection.borrow(), ReportRoute::Separate)
+    }
+
+    /// Withdraws a shared connection. Open reports continue until the next one.
+    fn disconnect(&self) {
+        if !self.has_older_controller() {
+            self.connection.send_if_modified(|route| {
+                *route = ReportRoute::AwaitXds;
+                false
+            });
+        }
+    }
 }
 
 impl SimulatedProxy {
     pub(super) async fn run(&self) -> Infallible {
         let mut subscriptions = self.subscribe();
+        let routes = subscriptions.connection.subscribe();
+        let mut reporting = Reporting {
+            history: ReportHistory::default(),
+            backoff: REPORT_BACKOFF,
+            retry_at: Instant::now(),
+        };
         let (mut tls, mut renew_in) = self.certificate().await;
         loop {
             let renewal = async {
@@ -89,9 +135,10 @@ impl SimulatedProxy {
             };
             (tls, renew_in) = tokio::select! {
                 never = self.follow_config(&tls, &mut subscriptions) => match never {},
-                never = self.report(&tls) => match never {},
+                never = self.report(&tls, &routes, &mut reporting) => match never {},
                 renewed = renewal => renewed,
             };
+            subscriptions.disconnect();
             self.renewed_at.store(unix_millis(), Relaxed);
         }
     }
@@ -147,7 +194,7 @@ impl SimulatedProxy {
     ) -> anyhow::Result<(Arc<ClientConfig>, Duration)> {
         let connection = self
             .dialer
-            .connect(controller, &identity::anonymous()?)
+            .connect(controller, &identity::anonymous()?, CONNECT_TIMEOUT)
             .await?;
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let csr = CertificateParams::default().serialize_request(&key)?;
@@ -184,6 +231,8 @@ impl SimulatedProxy {
             client,
             newest: BTreeMap::new(),
             has_progressed: false,
+            connect_timeout: CONNECT_TIMEOUT,
+            connection: watch::Sender::new(ReportRoute::AwaitXds),
         }
     }
 
@@ -196,6 +245,7 @@ impl SimulatedProxy {
         loop {
             for controller in self.dialer.shuffled() {
                 let Err(error) = self.stream_config(controller, tls, state).await;
+                state.disconnect();
                 self.count_error("xDS", &error);
                 if std::mem::take(&mut state.has_progressed) {
                     backoff.reset();
@@ -212,10 +262,29 @@ impl SimulatedProxy {
         tls: &Arc<ClientConfig>,
         state: &mut Subscriptions,
     ) -> anyhow::Result<Infallible> {
-        let connection = self.dialer.connect(controller, tls).await?;
+        let (limit, started) = (state.connect_timeout, Instant::now());
+        let connection = self.dialer.connect(controller, tls, limit).await;
+        let has_timed_out = connection.is_err() && started.elapsed() >= limit;
+        state.connect_timeout = if has_timed_out && !state.has_older_controller() {
+            MAX_CONNECT_TIMEOUT.min(2 * limit)
+        } else {
+            CONNECT_TIMEOUT
+        };
+        let connection = Arc::new(connection?);
         let mut stream = connection.open(DELTA_ADS_PATH).await?;
         for request in state.client.connect(self.node()) {
             stream.send(&request)?;
+        }
+        let headers = timeout(OPEN_TIMEOUT, stream.headers()).await;
+        if headers
+            .context("opening timed out")??
+            .contains_key("maille-multiplex")
+        {
+            state
+                .connection
+                .send_replace(ReportRoute::Shared(Arc::clone(&connection)));
+        } else if !state.has_older_controller() {
+            state.connection.send_replace(ReportRoute::Separate);
         }
         loop {
             let received = state.client.receive(stream.message().await?);
@@ -244,31 +313,86 @@ impl SimulatedProxy {
             .store(shared.copied().unwrap_or_default(), Relaxed);
     }
 
-    async fn report(&self, tls: &Arc<ClientConfig>) -> Infallible {
-        let mut backoff = REPORT_BACKOFF;
+    async fn report(
+        &self,
+        tls: &Arc<ClientConfig>,
+        routes: &watch::Receiver<ReportRoute>,
+        state: &mut Reporting,
+    ) -> Infallible {
+        let mut changes = routes.clone();
+        // A real proxy also waits for its first configuration.
+        if self.current_as_of.load(Relaxed) == 0 {
+            changes.changed().await.ok();
+        }
         loop {
-            // A real proxy also waits for its first configuration.
-            let is_configured = self.current_as_of.load(Relaxed) > 0;
-            for controller in self.dialer.shuffled().into_iter().filter(|_| is_configured) {
-                let Err(error) = self.report_to(controller, tls).await;
-                self.count_error("reports", &error);
-                if self.is_reporting.swap(false, Relaxed) {
-                    backoff.reset();
-                    break;
-                }
+            changes.mark_unchanged();
+            self.is_reporting.store(false, Relaxed);
+            tokio::select! {
+                never = self.report_with_retries(tls, routes, state) => match never {},
+                Ok(()) = changes.changed() => {}
             }
-            sleep(backoff.next_delay()).await;
         }
     }
 
-    async fn report_to(
+    async fn report_with_retries(
         &self,
-        controller: SocketAddr,
         tls: &Arc<ClientConfig>,
-    ) -> anyhow::Result<Infallible> {
-        let connection = self.dialer.connect(controller, tls).await?;
-        let streams = ReportStreams::open(&connection, self.node()).await?;
-        self.is_reporting.store(true, Relaxed);
-        streams.run(&self.dependencies).await
+        routes: &watch::Receiver<ReportRoute>,
+        state: &mut Reporting,
+    ) -> Infallible {
+        let mut had_xds_at = Instant::now();
+        loop {
+            sleep_until(state.retry_at).await;
+            let route = routes.borrow().clone();
+            match route {
+                ReportRoute::Shared(connection) => {
+                    if !self.report_on(&connection, state).await {
+                        let delay = FALLBACK_SPREAD.mul_f64(rand::random());
+                        sleep(delay).await;
+                        self.report_separately(tls, Some(connection.controller), state)
+                            .await;
+                    }
+                    had_xds_at = Instant::now();
+                }
+                ReportRoute::AwaitXds if had_xds_at.elapsed() < XDS_WAIT => {}
+                _ => self.report_separately(tls, None, state).await,
+            }
+            state.retry_at = Instant::now() + state.backoff.next_delay();
+        }
+    }
+
+    async fn report_separately(
+        &self,
+        tls: &Arc<ClientConfig>,
+        except: Option<SocketAddr>,
+        state: &mut Reporting,
+    ) {
+        let order = self.dialer.shuffled().into_iter();
+        for controller in order.filter(|it| Some(*it) != except) {
+            match self.dialer.connect(controller, tls, CONNECT_TIMEOUT).await {
+                Ok(connection) if self.report_on(&connection, state).await => return,
+                Ok(_) => {}
+                Err(error) => self.count_error("reports", &error),
+            }
+        }
+    }
+
+    /// Reports until a stream fails. Returns `false` if the controller rejects the streams.
+    async fn report_on(&self, connection: &ControllerConnection, state: &mut Reporting) -> bool {
+        let opening = timeout(OPEN_TIMEOUT, ReportStreams::open(connection, self.node()));
+        let (error, may_retry) = match opening.await {
+            Ok(Ok(streams)) => {
+                state.backoff.reset();
+                self.is_reporting.store(true, Relaxed);
+                let Err(error) = streams.run(&self.dependencies, &mut state.history).await;
+                self.is_reporting.store(false, Relaxed);
+                let code = error.downcast_ref().map(tonic::Status::code);
+                (error, code != Some(tonic::Code::ResourceExhausted))
+            }
+            Ok(Err(error)) => (error, false),
+            Err(_) => (anyhow!("opening timed out"), true),
+        };
+        self.count_error("reports", &error);
+        may_retry
     }
 }

@@ -1,5 +1,6 @@
 //! The load reports and traffic statistics of a simulated proxy.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -11,9 +12,10 @@ use xds_api::google::protobuf;
 use xds_api::load_metrics::SEND_ALL_CLUSTERS;
 use xds_api::maille::v1::flow::Protocol;
 use xds_api::maille::v1::{
-    Direction, Flow, ObservedFlow, Party, ReportingConfig, StatusCounts, TrafficPeriod,
-    TrafficReport, TrafficStats,
+    Direction, Flow, ObservedFlow, Party, ReportingConfig, ResentPeriod, StatusCounts,
+    TrafficPeriod, TrafficReport, TrafficStats,
 };
+use xds_api::traffic::{MAX_HOLDERS, MAX_RESENT_PERIODS};
 
 use super::dial::ControllerConnection;
 use super::topology::SimulatedService;
@@ -21,18 +23,24 @@ use crate::cluster::TRUST_DOMAIN;
 use crate::grpc_stream::GrpcStream;
 use crate::reporters::log_normal;
 
+/// The gRPC method of load reports.
 const LOADS_PATH: &str = "/envoy.service.load_stats.v3.LoadReportingService/StreamLoadStats";
-const TRAFFIC_PATH: &str = "/maille.v1.TrafficReporting/StreamTraffic";
+/// The gRPC method of traffic reports.
+pub const TRAFFIC_PATH: &str = "/maille.v1.TrafficReporting/StreamTraffic";
 /// The Services with which a proxy has traffic in each direction.
 const ACTIVE_PEERS: usize = 5;
 /// The requests of each flow in one report.
 const REQUESTS: u64 = 10;
+
+/// The end of each recent period, oldest first, with the tables that have received it.
+pub(super) type ReportHistory = VecDeque<(Instant, Vec<u64>)>;
 
 /// The two open report streams of a connection.
 pub(super) struct ReportStreams {
     loads: GrpcStream,
     traffic: GrpcStream,
     interval: Duration,
+    table: u64,
     /// The start of the current period.
     since: Instant,
 }
@@ -61,15 +69,44 @@ impl ReportStreams {
             loads,
             traffic,
             interval: Duration::from_millis(config.interval_millis),
+            table: config.table_id,
             since,
         })
     }
 
+    /// Sends the periods that the controller lacks.
+    fn resend(
+        &mut self,
+        peers: &[SimulatedService],
+        history: &mut ReportHistory,
+    ) -> anyhow::Result<()> {
+        history.retain(|(_, holders)| holders.len() < MAX_HOLDERS);
+        let mut report = traffic_report(peers, self.interval, 1);
+        let period = report.period.take();
+        for (ended, holders) in history.iter_mut().filter(|it| !it.1.contains(&self.table)) {
+            report.resent.push(ResentPeriod {
+                period: period.clone(),
+                age_millis: ended.elapsed().as_millis() as u64,
+                holders: holders.clone(),
+            });
+            holders.push(self.table);
+        }
+        if report.resent.is_empty() {
+            return Ok(());
+        }
+        self.traffic.send(&report)
+    }
+
     /// Reports until a stream fails.
-    pub(super) async fn run(mut self, peers: &[SimulatedService]) -> anyhow::Result<Infallible> {
+    pub(super) async fn run(
+        mut self,
+        peers: &[SimulatedService],
+        history: &mut ReportHistory,
+    ) -> anyhow::Result<Infallible> {
         let mut ticks = interval_at(Instant::now() + self.interval, self.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (peers, mut sequence) = (&peers[..ACTIVE_PEERS], 0);
+        let (peers, mut sequence) = (&peers[..ACTIVE_PEERS], 1);
+        self.resend(peers, history)?;
         loop {
             tokio::select! {
                 _ = ticks.tick() => {
@@ -77,6 +114,10 @@ impl ReportStreams {
                     let period = std::mem::replace(&mut self.since, Instant::now()).elapsed();
                     self.loads.send(&load_report(peers, period))?;
                     self.traffic.send(&traffic_report(peers, period, sequence))?;
+                    if history.len() == MAX_RESENT_PERIODS {
+                        history.pop_front();
+                    }
+                    history.push_back((self.since, vec![self.table]));
                 }
                 response = self.loads.next() => drop(response?),
                 response = self.traffic.next() => drop(response?),

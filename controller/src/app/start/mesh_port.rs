@@ -21,7 +21,7 @@ use controller_xds::DiscoveryService;
 const MAX_HANDSHAKES: usize = 64;
 /// The limit per workload. A sidecar has one or two connections; a load generator has ten thousand.
 const MAX_CONNECTIONS: usize = 16_384;
-/// A sidecar has one stream and one or two concurrent RPCs; the agent of a proxyless gRPC app
+/// A sidecar has three streams and one or two concurrent RPCs; the agent of a proxyless gRPC app
 /// relays two per target. A client without a certificate needs only a moment to get its first.
 const HTTP2_LIMITS: Http2Limits = Http2Limits {
     keepalive: Duration::from_secs(15),

@@ -9,8 +9,8 @@ use tokio::net::TcpListener;
 use crate::app::AppError;
 use controller_core::config::Config;
 
-/// The listen backlog, which absorbs bursts of connections.
-const BACKLOG: i32 = 1024;
+/// The listen backlog, which absorbs bursts of connections. Linux allows this many by default.
+const BACKLOG: i32 = 4096;
 
 /// The bound listeners.
 pub(in crate::app) struct Ports {

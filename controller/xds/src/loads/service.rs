@@ -4,16 +4,13 @@ use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::Extensions;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
-use xds_api::envoy::service::load_stats::v3::load_reporting_service_server::{
-    LoadReportingService, LoadReportingServiceServer,
-};
-use xds_api::envoy::service::load_stats::v3::{LoadStatsRequest, LoadStatsResponse};
+use tonic::Status;
+use xds_api::envoy::service::load_stats::v3::LoadStatsRequest;
+use xds_api::envoy::service::load_stats::v3::load_reporting_service_server::SERVICE_NAME;
 use xds_api::load_metrics::SEND_ALL_CLUSTERS;
 use xds_api::maille::v1 as api;
 
@@ -21,17 +18,14 @@ use super::stream::{LrsStream, draining_status, initial_response};
 use super::table::{LoadQuery, LoadTable};
 use super::{DEFAULT_WINDOW, MIN_WINDOW, RETENTION};
 use crate::server::auth::{authorize, client_certificate};
-use crate::server::open::{first_request, time_until};
+use crate::server::message_reader::MessageReader;
+use crate::server::open::time_until;
+use crate::server::reports::{ReportHandler, ReportServer, ResponseSender, decode_report};
 use controller_core::security::tls::DrainHandle;
 use controller_core::traffic::Traffic;
 use controller_core::util::supervise::Stage;
 use controller_core::util::telemetry::Metrics;
 use controller_model::State;
-
-/// Fits a report from an Envoy with tens of thousands of clusters.
-pub(super) const MAX_REQUEST_BYTES: usize = 4 << 20;
-/// A stream sends only one response and a final status.
-const RESPONSE_BUFFER: usize = 2;
 
 /// Implements `envoy.service.load_stats.v3.LoadReportingService` and stores the reports. Cheap to
 /// clone.
@@ -94,8 +88,8 @@ impl LoadReportService {
     }
 
     /// Builds the tonic service. Each request needs `tls::Caller` and [`DrainHandle`] extensions.
-    pub fn server(&self) -> LoadReportingServiceServer<Self> {
-        LoadReportingServiceServer::new(self.clone()).max_decoding_message_size(MAX_REQUEST_BYTES)
+    pub fn server(&self) -> ReportServer<Self> {
+        ReportServer(self.clone())
     }
 
     /// Frees the stored reports. Queries that cover this moment name the controller as full.
@@ -143,16 +137,16 @@ impl LrsShared {
     }
 }
 
-#[tonic::async_trait]
-impl LoadReportingService for LoadReportService {
-    type StreamLoadStatsStream = ReceiverStream<Result<LoadStatsResponse, Status>>;
+impl ReportHandler for LoadReportService {
+    const SERVICE: &'static str = SERVICE_NAME;
+    const METHOD: &'static str = "StreamLoadStats";
 
-    /// Sends the response headers only after the first request has been read and authorized.
-    async fn stream_load_stats(
-        &self,
-        request: Request<Streaming<LoadStatsRequest>>,
-    ) -> Result<Response<Self::StreamLoadStatsStream>, Status> {
-        let (_, extensions, mut reports) = request.into_parts();
+    async fn open(
+        self,
+        extensions: Extensions,
+        mut reports: MessageReader,
+        responses: ResponseSender,
+    ) -> Result<(), Status> {
         let drain = extensions.get::<DrainHandle>().cloned();
         let drain =
             drain.ok_or_else(|| Status::internal("the request has no connection information"))?;
@@ -161,7 +155,7 @@ impl LoadReportingService for LoadReportService {
         }
         self.shared.traffic.check_not_suspended()?;
         let leaf = client_certificate(&extensions)?;
-        let first = first_request(&mut reports).await?;
+        let first: LoadStatsRequest = decode_report(reports.first().await?)?;
         let node = first.node.as_ref();
         let (claim, client) = authorize(self.shared.state().mesh(), leaf, node)?;
         let mut features = first.node.iter().flat_map(|node| &node.client_features);
@@ -170,14 +164,15 @@ impl LoadReportingService for LoadReportService {
                 "the client does not support reporting all clusters (client feature {SEND_ALL_CLUSTERS}); upgrade the client"
             )));
         }
-        let stream = LrsStream::open(self.shared.clone(), client, &claim, drain)?;
-        let (responses, outgoing) = mpsc::channel(RESPONSE_BUFFER);
-        // This cannot fail, because the channel is new.
-        drop(responses.try_send(Ok(initial_response(self.shared.interval))));
+        let mut stream = LrsStream::open(self.shared.clone(), client, &claim, drain)?;
+        responses
+            .send(&initial_response(self.shared.interval))
+            .await?;
+        let first = Box::new(first);
         let expires = Instant::now() + time_until(leaf.validity.not_after);
         self.shared.stage.spawn("load reports", async move {
-            stream.run(first, reports, expires, responses).await;
+            stream.run(first, &mut reports, expires, responses).await;
         });
-        Ok(Response::new(ReceiverStream::new(outgoing)))
+        Ok(())
     }
 }

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tonic::{Status, Streaming};
+use tonic::Status;
 use tracing::{debug, info};
 use xds_api::envoy::service::load_stats::v3::{LoadStatsRequest, LoadStatsResponse};
 use xds_api::google::protobuf;
@@ -17,6 +16,8 @@ use super::report::{self, LoadReport};
 use super::service::LrsShared;
 use crate::scope::ClientIdentity;
 use crate::server::auth::check_not_revoked;
+use crate::server::message_reader::MessageReader;
+use crate::server::reports::{ResponseSender, decode_report};
 use crate::server::stream::CloseReason;
 use controller_core::security::tls::DrainHandle;
 use controller_core::traffic::{Reporter, workload_party};
@@ -90,45 +91,39 @@ impl LrsStream {
 
     /// Handles reports until either side closes the stream.
     pub(super) async fn run(
-        mut self,
-        first: LoadStatsRequest,
-        reports: Streaming<LoadStatsRequest>,
+        &mut self,
+        first: Box<LoadStatsRequest>,
+        reports: &mut MessageReader,
         expires: Instant,
-        responses: mpsc::Sender<Result<LoadStatsResponse, Status>>,
+        responses: ResponseSender,
     ) {
         let node = self.node.clone();
         match self.receive(first, reports, expires).await {
             CloseReason::ByClient => debug!(node, "load reporting stream closed by the client"),
             CloseReason::WithStatus(status) => {
                 info!(node, code = ?status.code(), reason = status.message(), "closing load reporting stream");
-                // A client that is not reading sees only the connection close.
-                drop(responses.try_send(Err(status)));
+                responses.close(status);
             }
         }
     }
 
     async fn receive(
         &mut self,
-        first: LoadStatsRequest,
-        mut reports: Streaming<LoadStatsRequest>,
+        first: Box<LoadStatsRequest>,
+        reports: &mut MessageReader,
         expires: Instant,
     ) -> CloseReason {
-        let mut next = first;
+        let mut next = Ok(first);
         loop {
-            if let Err(status) = self.handle_report(&next) {
+            if let Err(status) = next.and_then(|report| self.handle_report(&report)) {
                 self.shared.metrics.rejected.inc();
                 return CloseReason::WithStatus(status);
             }
-            // A decoded report is far larger than its counts in the table.
-            drop(next);
             next = tokio::select! {
                 report = reports.message() => match report {
-                    Ok(Some(report)) => report,
+                    Ok(Some(report)) => decode_report(report).map(Box::new),
                     Ok(None) => return CloseReason::ByClient,
-                    Err(status) if status.code() == tonic::Code::OutOfRange => {
-                        self.shared.metrics.rejected.inc();
-                        return CloseReason::WithStatus(status);
-                    }
+                    Err(status) if status.code() == tonic::Code::OutOfRange => Err(status),
                     Err(_) => return CloseReason::ByClient,
                 },
                 () = tokio::time::sleep_until(expires) => {

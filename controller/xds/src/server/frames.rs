@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use http::{HeaderValue, header};
 use prost::Message;
+use tonic::body::Body;
 use xds_api::delta::Response;
 use xds_api::envoy::config::core::v3::ControlPlane;
 use xds_api::envoy::service::discovery::v3::{
@@ -16,7 +18,7 @@ use xds_api::mesh_version::MeshVersion;
 const ZERO_COPY_THRESHOLD: usize = 8 * 1024;
 
 /// The gRPC message prefix: a compression flag and a 4-byte length.
-const GRPC_PREFIX_BYTES: usize = 5;
+pub(super) const GRPC_PREFIX_BYTES: usize = 5;
 
 /// The gRPC status code `NOT_FOUND`.
 const NOT_FOUND: i32 = 5;
@@ -56,6 +58,19 @@ pub(super) fn frames(
             assemble(&head, || resources().map(|resource| resource.any()))
         }
     }
+}
+
+/// Encodes a message without shared parts.
+pub(super) fn frame(message: &impl Message) -> Bytes {
+    assemble(message, std::iter::empty).remove(0)
+}
+
+/// Adds the response headers of gRPC to a body of frames.
+pub(super) fn grpc_response(body: Body) -> http::Response<Body> {
+    let mut response = http::Response::new(body);
+    let grpc = HeaderValue::from_static("application/grpc");
+    response.headers_mut().insert(header::CONTENT_TYPE, grpc);
+    response
 }
 
 /// Builds the errors for subscribed resources that do not exist.

@@ -34,7 +34,7 @@ struct MemoryUsage {
     permit: QuotaPermit,
     /// The bytes received of the current request.
     request: usize,
-    /// The largest request so far. The read buffer never shrinks.
+    /// The largest request so far. Parts of it may be retained, such as the node.
     buffer: usize,
     /// The size of all subscribed names at the last count.
     names: usize,

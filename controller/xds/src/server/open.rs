@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http::{HeaderName, HeaderValue, header};
+use http::{HeaderName, HeaderValue};
+use tonic::Status;
 use tonic::body::Body;
-use tonic::{Status, Streaming};
 use tracing::warn;
 use xds_api::mesh_version::MeshVersion;
 use xds_api::node::NodeInfo;
@@ -17,8 +17,10 @@ use xds_api::services::Service;
 
 use super::XdsShared;
 use super::auth::{authorize, check_not_revoked, client_certificate};
+use super::frames::grpc_response;
 use super::memory_quota::StreamMemory;
-use super::request::{RequestDecoder, XdsRequest};
+use super::message_reader::MessageReader;
+use super::request::XdsRequest;
 use super::stream::{HEARTBEAT_INTERVAL, LoggedAnomalies, XdsStream};
 use crate::cache::MeshSnapshot;
 use crate::clients::ClientInfo;
@@ -27,14 +29,15 @@ use crate::session::Session;
 use controller_core::security::tls::DrainHandle;
 use controller_core::util::clock;
 
-/// Clients send the first request together with the call.
-const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long this controller may take to apply the read index.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Fits a reconnecting client's 100,000 names and their versions.
 const MAX_REQUEST_BYTES: usize = 16 << 20;
 /// The response header that marks config whose freshness could not be confirmed.
 const STALE_HEADER_NAME: HeaderName = HeaderName::from_static(xds_api::mesh_version::STALE_HEADER);
+/// The response header that invites a proxy to send its reports on the same connection. The windows
+/// of `tls::serve` keep unread reports from blocking xDS requests.
+const MULTIPLEX_HEADER: HeaderName = HeaderName::from_static("maille-multiplex");
 
 /// Opens a stream. Sends the response headers only after the first request has been authorized.
 pub(super) async fn open(
@@ -56,10 +59,8 @@ pub(super) async fn open(
     let leaf = client_certificate(&head.extensions)?;
     let memory = StreamMemory::new(&shared.memory, leaf.holder())?;
     let not_after = leaf.validity.not_after;
-    let decoder = RequestDecoder(variant);
-    let body = memory.meter(body);
-    let mut requests = Streaming::new_request(decoder, body, None, Some(MAX_REQUEST_BYTES));
-    let first = first_request(&mut requests).await?;
+    let mut requests = MessageReader::new(Body::new(memory.meter(body)), MAX_REQUEST_BYTES);
+    let first = XdsRequest::decode(variant, &requests.first().await?)?;
 
     let current = shared.cache.published();
     let (claim, client_identity) = authorize(&current.mesh, leaf, first.node())?;
@@ -94,6 +95,7 @@ pub(super) async fn open(
     let mut stream = XdsStream {
         session,
         service,
+        variant,
         published,
         queries: shared.broadcaster.subscribe(),
         requests,
@@ -122,18 +124,6 @@ fn check_capacity(shared: &XdsShared) -> Result<(), Status> {
     Err(Status::unavailable(
         "this controller is near its memory limit; connect to another controller",
     ))
-}
-
-/// Reads a stream's first request, with a timeout.
-pub(crate) async fn first_request<T>(requests: &mut Streaming<T>) -> Result<T, Status> {
-    let first = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, requests.message()).await;
-    let timed_out = |_| {
-        Status::deadline_exceeded(format!(
-            "no request received within {FIRST_REQUEST_TIMEOUT:?}"
-        ))
-    };
-    let first = first.map_err(timed_out)??;
-    first.ok_or_else(|| Status::invalid_argument("the stream closed before its first request"))
 }
 
 /// Waits until this controller has applied everything that any client may have seen. Returns `true`
@@ -191,10 +181,9 @@ pub(crate) fn time_until(unix: i64) -> Duration {
 }
 
 fn response(stream: XdsStream, stale: bool) -> http::Response<Body> {
-    let mut response = http::Response::new(Body::new(stream));
+    let mut response = grpc_response(Body::new(stream));
     let headers = response.headers_mut();
-    let grpc = HeaderValue::from_static("application/grpc");
-    headers.insert(header::CONTENT_TYPE, grpc);
+    headers.insert(MULTIPLEX_HEADER, HeaderValue::from_static("true"));
     if stale {
         headers.insert(STALE_HEADER_NAME, HeaderValue::from_static("true"));
     }

@@ -2,15 +2,10 @@
 
 use prost::Message;
 use tonic::Status;
-use tonic::codec::{BufferSettings, DecodeBuf, Decoder};
 use xds_api::envoy::config::core::v3::Node;
 use xds_api::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DiscoveryRequest};
 use xds_api::server::XdsVariant;
 use xds_api::services::Service;
-
-/// Only the first request of a type is large. Big buffers would dominate the memory of ten thousand
-/// streams.
-const READ_BUFFER: usize = 512;
 
 /// A delta or state-of-the-world request.
 #[derive(Debug)]
@@ -20,6 +15,16 @@ pub(super) enum XdsRequest {
 }
 
 impl XdsRequest {
+    pub(super) fn decode(variant: XdsVariant, bytes: &[u8]) -> Result<Self, Status> {
+        let decoded = match variant {
+            XdsVariant::Delta => DeltaDiscoveryRequest::decode(bytes).map(Self::Delta),
+            XdsVariant::StateOfTheWorld => DiscoveryRequest::decode(bytes).map(Self::Sotw),
+        };
+        decoded.map_err(|error| {
+            Status::invalid_argument(format!("invalid discovery request: {error}"))
+        })
+    }
+
     pub(super) fn node(&self) -> Option<&Node> {
         match self {
             Self::Delta(request) => request.node.as_ref(),
@@ -73,29 +78,5 @@ impl XdsRequest {
             "{} serves only {kind}; request {url:?} on an aggregated (ADS) stream",
             service.name
         )))
-    }
-}
-
-/// Decodes requests of one protocol variant.
-#[derive(Debug)]
-pub(super) struct RequestDecoder(pub(super) XdsVariant);
-
-impl Decoder for RequestDecoder {
-    type Item = XdsRequest;
-    type Error = Status;
-
-    fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<XdsRequest>, Status> {
-        let decoded = match self.0 {
-            XdsVariant::Delta => DeltaDiscoveryRequest::decode(bytes).map(XdsRequest::Delta),
-            XdsVariant::StateOfTheWorld => DiscoveryRequest::decode(bytes).map(XdsRequest::Sotw),
-        };
-        let invalid = |error: prost::DecodeError| {
-            Status::invalid_argument(format!("invalid discovery request: {error}"))
-        };
-        decoded.map(Some).map_err(invalid)
-    }
-
-    fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(READ_BUFFER, READ_BUFFER)
     }
 }

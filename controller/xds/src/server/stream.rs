@@ -10,15 +10,15 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::StreamExt;
 use http::HeaderMap;
 use http_body::{Body, Frame};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 use tracing::{debug, info, warn};
 use xds_api::delta::{AckResult, Response};
 use xds_api::envoy::config::core::v3::ControlPlane;
+use xds_api::server::XdsVariant;
 use xds_api::services::Service;
 use xds_api::type_url::TypeUrl;
 
@@ -26,6 +26,7 @@ use super::XdsShared;
 use super::auth::check_not_revoked;
 use super::frames::frames;
 use super::memory_quota::StreamMemory;
+use super::message_reader::MessageReader;
 use super::metrics::TypeLabels;
 use super::partition::PartitionState;
 use super::query::{QueryReceiver, StreamContext};
@@ -52,10 +53,11 @@ pub(super) struct XdsStream {
     pub(super) session: Session,
     /// The discovery service that the client called.
     pub(super) service: Service,
+    pub(super) variant: XdsVariant,
     pub(super) shared: Arc<XdsShared>,
     pub(super) published: watch::Receiver<Arc<MeshSnapshot>>,
     pub(super) queries: QueryReceiver,
-    pub(super) requests: Streaming<XdsRequest>,
+    pub(super) requests: MessageReader,
     pub(super) memory: Arc<StreamMemory>,
     pub(super) handle: StreamHandle,
     /// The stream's connection.
@@ -137,8 +139,12 @@ impl XdsStream {
         }
         // Requests come in bursts, so read all available ones before responding.
         let mut names = 0;
-        while let Poll::Ready(request) = self.requests.poll_next_unpin(context) {
-            let request = request.transpose();
+        while let Poll::Ready(message) = self.requests.poll_message(context) {
+            let request = message.and_then(|message| {
+                message
+                    .map(|it| XdsRequest::decode(self.variant, &it))
+                    .transpose()
+            });
             if let Ok(Some(request)) = &request {
                 names += request.name_count();
             }
@@ -313,6 +319,8 @@ impl XdsStream {
             "is shutting down"
         } else if self.shared.partition().is_some() {
             "is partitioned from the other controllers"
+        } else if self.shared.stream_limit.lock().is_some() {
+            "is near its memory limit"
         } else {
             "has more than its share of clients"
         };

@@ -455,3 +455,21 @@ async fn equal_meshes_have_equal_hashes() {
         .collect();
     assert_eq!(changed, ["EDS", "envoy EDS", "grpc EDS"]);
 }
+
+#[tokio::test]
+async fn shed_stream_receives_the_true_reason() {
+    for (limit, reason) in [(None, "more than its share"), (Some(0), "memory limit")] {
+        let server = TestServer::start(Some(WEB)).await;
+        let mut client = server.proxy(&["out/web.shop:80"]).await;
+        let has_routes = client.ack_until(|it| it.resource_versions(TypeUrl::Route).len() == 1);
+        has_routes.await.unwrap();
+        server.xds.set_stream_limit(limit);
+        server.xds.shed(1);
+        let status = loop {
+            if let Err(status) = client.receive().await {
+                break status;
+            }
+        };
+        assert!(status.message().contains(reason), "{status}");
+    }
+}

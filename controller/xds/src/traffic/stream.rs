@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::mpsc;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 use tracing::info;
 use xds_api::maille::v1::flow::Protocol;
 use xds_api::maille::v1::{
@@ -14,6 +13,8 @@ use xds_api::maille::v1::{
 use super::report::validate;
 use crate::scope::ClientIdentity;
 use crate::server::auth::check_not_revoked;
+use crate::server::message_reader::MessageReader;
+use crate::server::reports::{ResponseSender, decode_report};
 use crate::translate::served_gateway;
 use controller_core::traffic::{
     FlowResolver, Reporter, Series, TapSession, Traffic, workload_party,
@@ -61,31 +62,27 @@ impl TrafficStream {
 
     /// Handles reports until the proxy closes the stream, or sends an invalid one.
     pub(super) async fn run(
-        mut self,
-        mut reports: Streaming<TrafficReport>,
-        configs: &mpsc::Sender<Result<ReportingConfig, Status>>,
+        &mut self,
+        reports: &mut MessageReader,
+        configs: &ResponseSender,
     ) -> Result<(), Status> {
         let mut sessions = self.traffic.taps();
         let mut sent = None;
         loop {
             // Also after each report, because the workload's labels may have changed.
-            let config = Some(self.config(&sessions.borrow_and_update()));
-            if config != sent {
-                sent = config;
-                if configs
-                    .send(Ok(sent.clone().unwrap_or_default()))
-                    .await
-                    .is_err()
-                {
-                    return Ok(());
-                }
+            let config = self.config(&sessions.borrow_and_update());
+            if sent.as_ref() != Some(&config) {
+                configs.send(&*sent.insert(config)).await?;
             }
             tokio::select! {
                 report = reports.message() => match report {
-                    Ok(Some(report)) => self.handle(report).inspect_err(|status| {
-                        let (node, reason) = (&self.client.workload, status.message());
-                        info!(%node, reason, "closing traffic reporting stream");
-                    })?,
+                    Ok(Some(report)) => {
+                        let result = decode_report(report).and_then(|it| self.handle(it));
+                        result.inspect_err(|status| {
+                            let (node, reason) = (&self.client.workload, status.message());
+                            info!(%node, reason, "closing traffic reporting stream");
+                        })?;
+                    }
                     Err(status) if status.code() == Code::OutOfRange => return Err(status),
                     Ok(None) | Err(_) => return Ok(()),
                 },

@@ -20,7 +20,7 @@ use tonic::{Response, Status};
 use tower_service::Service;
 
 /// Timeout for TCP and TLS together. Trying another controller is better than waiting longer.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for TCP alone, as a dead host never responds. It allows for one retransmitted packet.
 const TCP_CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Idle time before the kernel sends TCP keepalive probes, which then repeat every second.
@@ -31,6 +31,10 @@ const TCP_USER_TIMEOUT: Duration = Duration::from_secs(4);
 /// HTTP/2 keepalive, which detects a hung controller after the interval plus the timeout.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The unread response bytes of one stream. A delta xDS response has about this size at most.
+const STREAM_WINDOW: u32 = 1 << 20;
+/// The two streams of reports can fill only half of this, so they cannot block xDS.
+const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
 
 /// A TCP or TLS connection to a controller failed.
 #[derive(Debug, thiserror::Error)]
@@ -53,17 +57,27 @@ pub async fn connect(
     controller: &HostPort,
     tls: Arc<ClientConfig>,
 ) -> Result<Channel, ChannelError> {
+    connect_within(CONNECT_TIMEOUT, controller, tls).await
+}
+
+/// Like [`connect`], with another timeout for TCP and TLS together.
+pub async fn connect_within(
+    timeout: Duration,
+    controller: &HostPort,
+    tls: Arc<ClientConfig>,
+) -> Result<Channel, ChannelError> {
     let to_error = |source| ChannelError {
         controller: controller.clone(),
         source,
     };
     let endpoint = Endpoint::from_shared(format!("https://{controller}"))
         .map_err(to_error)?
-        .connect_timeout(CONNECT_TIMEOUT)
+        .connect_timeout(timeout)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .keep_alive_while_idle(true)
-        .http2_adaptive_window(true);
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW);
     let connector = ControllerConnector {
         controller: controller.clone(),
         tls: TlsConnector::from(tls),

@@ -14,7 +14,8 @@ use serde_json::json;
 const TIMEOUT: Duration = Duration::from_secs(240);
 /// The memory that each controller gets beyond its size without proxies.
 const SPARE_BYTES: u64 = 36 << 20;
-const PROXIES: u32 = 1_200;
+/// About 550 fit.
+const PROXIES: u32 = 1_500;
 /// The pods raise the limit, and with it the margin for the Raft log and for waiting connections.
 const PODS: u32 = 6_000;
 

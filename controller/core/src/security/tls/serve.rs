@@ -25,6 +25,10 @@ use crate::util::supervise::Stage;
 /// How long requests may continue on a draining connection. Long-lived streams close at once, so
 /// any that remain belong to a client that is not reading.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The unread request bytes of one stream.
+const STREAM_WINDOW: u32 = 256 << 10;
+/// A proxy's two streams of reports can fill only half of this, so they cannot block xDS.
+const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
 
 /// Per-connection limits.
 #[derive(Debug, Clone, Copy)]
@@ -122,6 +126,8 @@ pub async fn serve<S, B>(
             .timer(TokioTimer::new())
             .keep_alive_interval(limits.keepalive)
             .keep_alive_timeout(limits.keepalive_timeout)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
             .max_concurrent_streams(limits.max_streams)
             .serve_connection(TokioIo::new(connection), service_fn(call));
         // Box the future, or the task would store it twice: as a capture and while awaiting it.
