@@ -35,6 +35,8 @@ pub(super) enum Interest {
     Everything,
     /// The changes to these resources, which are sorted.
     Resources(Vec<ResourceRef>),
+    /// The changes to this [`workload_resource`], and all that [`affects_every_envoy`] selects.
+    Envoy(ResourceRef),
 }
 
 impl Interest {
@@ -44,9 +46,8 @@ impl Interest {
         workload: &Name,
         resources: impl Iterator<Item = ResourceRef>,
     ) -> Self {
-        // Any new Service extends Envoy's wildcard subscriptions.
         if dialect == Dialect::Envoy {
-            return Self::Everything;
+            return Self::Envoy(workload_resource(workload));
         }
         let resources = [workload_resource(workload)].into_iter().chain(resources);
         let mut resources: Vec<ResourceRef> = resources.take(MAX_INDEXED_RESOURCES + 1).collect();
@@ -67,6 +68,7 @@ impl Interest {
         match self {
             Self::Everything => &[],
             Self::Resources(resources) => resources,
+            Self::Envoy(workload) => std::slice::from_ref(workload),
         }
     }
 
@@ -85,12 +87,30 @@ fn workload_resource(workload: &Name) -> ResourceRef {
     )
 }
 
+/// Returns whether a key wakes every Envoy. Each has the resources of all Services, but none may
+/// have those of another workload or of a Gateway.
+const fn affects_every_envoy(key: &InvalidationKey) -> bool {
+    match key {
+        InvalidationKey::Service(_)
+        | InvalidationKey::Address(_)
+        | InvalidationKey::Pod(..)
+        | InvalidationKey::Routes(_)
+        | InvalidationKey::Endpoints(_)
+        | InvalidationKey::TrustRoots => true,
+        InvalidationKey::Workload(_)
+        | InvalidationKey::Gateway(_)
+        | InvalidationKey::GatewayRoutes(_)
+        | InvalidationKey::GatewayShard(..) => false,
+    }
+}
+
 /// The interests of all streams of a controller.
 #[derive(Debug, Default)]
 pub(super) struct InterestIndex {
     latest: SnapshotPosition,
     by_resource: [BTreeMap<Arc<str>, BTreeSet<StreamId>>; TypeUrl::ALL.len()],
     in_everything: BTreeSet<StreamId>,
+    envoys: BTreeSet<StreamId>,
     /// Each paused stream, and the last snapshot before a change affected it, if one has.
     paused: HashMap<StreamId, Option<SnapshotPosition>>,
 }
@@ -110,6 +130,11 @@ impl InterestIndex {
         for (kind, name) in new.difference(old) {
             let streams = self.by_resource[kind.index()].entry(name.clone());
             streams.or_default().insert(stream);
+        }
+        if matches!(new, Interest::Envoy(_)) {
+            self.envoys.insert(stream);
+        } else {
+            self.envoys.remove(&stream);
         }
         if *new == Interest::Everything {
             self.in_everything.insert(stream);
@@ -158,6 +183,9 @@ impl InterestIndex {
 
     fn interested_in(&self, keys: &BTreeSet<InvalidationKey>) -> Vec<StreamId> {
         let mut found: Vec<StreamId> = self.in_everything.iter().copied().collect();
+        if keys.iter().any(affects_every_envoy) {
+            found.extend(&self.envoys);
+        }
         for (kind, pattern) in keys.iter().flat_map(patterns) {
             let table = &self.by_resource[kind.index()];
             match &pattern {

@@ -73,7 +73,7 @@ spec:
 ";
 
 /// Builds a workload without a sidecar, with a different address for each change.
-fn backend(change: usize) -> String {
+pub(crate) fn backend(change: usize) -> String {
     let (high, low) = (change / 250, change % 250 + 1);
     format!(
         "

@@ -1,9 +1,11 @@
 //! xDS benchmark with thousands of delta streams over TLS, including real Envoys, on one of three
 //! controllers. Measures the time until all ACK an endpoint change, CPU per push, memory per
 //! stream, and recovery after the controller is killed. Each result is followed by that of a bare
-//! server on the same libraries.
+//! server on the same libraries. Before that, `wakeups` measures changes with many Envoys.
 //!
-//! Run it with `make bench`. `STREAMS` (comma-separated sizes), `ENVOYS` and `CHANGES` shorten it.
+//! Run it with `make bench`. `STREAMS` (comma-separated sizes), `ENVOYS`, `SIMULATED_ENVOYS` and
+//! `CHANGES` shorten it. `SIMULATED_ENVOYS=0` skips the first part, and `STREAMS=0` the second.
+//! `SERVICES` sizes the first part, and `BASELINE` repeats it with the binaries in that directory.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 mod references;
@@ -12,8 +14,12 @@ mod fleet;
 mod generator;
 mod measure;
 mod fixture;
+mod wakeups;
 
-use anyhow::Context;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use maille_tests::binaries::Binaries;
 
 use crate::fixture::Fixture;
 use crate::measure::StreamResults;
@@ -26,6 +32,9 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 const SIZES: &str = "1000,5000,10000";
 /// Number of real Envoys, each with its agent. One takes 66 MB.
 const ENVOYS: usize = 20;
+/// Number of streams and of Services in `wakeups`.
+const SIMULATED_ENVOYS: usize = 1000;
+const SERVICES: usize = 100;
 /// Number of endpoint changes. Results are medians over all of them.
 const CHANGES: usize = 30;
 
@@ -49,6 +58,19 @@ async fn bench() -> anyhow::Result<()> {
         env_number("ENVOYS", ENVOYS)?,
         env_number("CHANGES", CHANGES)?,
     );
+    ensure!(changes > 0, "CHANGES must be at least 1");
+    let simulated = env_number("SIMULATED_ENVOYS", SIMULATED_ENVOYS)?;
+    if simulated > 0 {
+        let services = env_number("SERVICES", SERVICES)?;
+        let baseline = std::env::var_os("BASELINE").filter(|it| !it.is_empty());
+        let baseline = baseline.map(|it| Path::new(&it).join("maille-controller"));
+        for controller in baseline.into_iter().chain([Binaries::get().controller()]) {
+            wakeups::run(&controller, simulated, services, changes).await?;
+        }
+    }
+    if sizes == "0" {
+        return Ok(());
+    }
     let mut fixture = Fixture::prepare(envoys).await?;
     println!(
         "Delta xDS streams over mTLS to one of three controllers, plus {envoys} Envoys; medians \

@@ -1,4 +1,4 @@
-//! The indexes from Gateways to their ListenerSets and routes. Derived, never stored.
+//! The indexes from Gateways to their ListenerSets, routes and policies. Derived, never stored.
 
 use std::collections::BTreeSet;
 
@@ -7,6 +7,7 @@ use xds_api::gateway::{ANY_HOST, shard_of};
 use crate::{
     Kind, Mesh, Name, ObjectKey,
     multimap::{self, MultiMap},
+    policies::policy_attachment::target_key,
 };
 
 /// A parent is a Gateway or a ListenerSet. It need not exist, nor accept the route.
@@ -22,6 +23,11 @@ pub(crate) struct GatewayIndex {
     backends: MultiMap<Name, ObjectKey>,
     /// The ListenerSets, by Gateway.
     listener_sets: MultiMap<Name, Name>,
+    /// The routes that have a parent, by namespace and hostname. [`ANY_HOST`] stands for a wildcard
+    /// and for no hostname.
+    hosts: MultiMap<Name, ObjectKey>,
+    /// The policies of everything but Services, by target.
+    policies: MultiMap<ObjectKey, ObjectKey>,
 }
 
 /// The keys under which one object is indexed.
@@ -32,6 +38,8 @@ struct IndexKeys {
     connections: Vec<ObjectKey>,
     backends: Vec<Name>,
     listener_sets: Option<Name>,
+    hosts: Vec<Name>,
+    policies: Option<ObjectKey>,
 }
 
 impl Mesh {
@@ -78,6 +86,34 @@ impl Mesh {
         found.into_iter().flatten()
     }
 
+    /// Returns the policies that target a Gateway or a route, sorted by kind and name.
+    pub(super) fn policies_targeting(&self, target: &ObjectKey) -> Vec<&ObjectKey> {
+        let found = self.gateway_index.policies.get(target);
+        found.into_iter().flatten().collect()
+    }
+
+    /// Returns at least those routes of gateways that share a namespace and a host with `route`.
+    pub(crate) fn routes_for_hosts_of(&self, route: &ObjectKey) -> Vec<ObjectKey> {
+        let any = Name::new(route.name.namespace.as_str(), ANY_HOST);
+        let hosts = self.host_keys(route);
+        if hosts.contains(&any) {
+            return self.routes_in(&route.name.namespace).collect();
+        }
+        let keys = hosts.iter().chain([&any]);
+        let found = keys.filter_map(|key| self.gateway_index.hosts.get(key));
+        found.flatten().cloned().collect()
+    }
+
+    fn host_keys(&self, route: &ObjectKey) -> Vec<Name> {
+        let key = |host: &str| Name::new(route.name.namespace.as_str(), host);
+        let hostnames = self.hostnames_of(route);
+        let is_pattern = |it: &String| it.is_empty() || it.starts_with(ANY_HOST);
+        if hostnames.is_empty() || hostnames.iter().any(is_pattern) {
+            return vec![key(ANY_HOST)];
+        }
+        hostnames.iter().map(|it| key(it)).collect()
+    }
+
     /// Returns the shards of an HTTP or gRPC route's hostnames.
     pub fn shards_of(&self, route: &ObjectKey) -> BTreeSet<u8> {
         if route.kind().routes_connections() || self.parents_of(route).is_empty() {
@@ -117,6 +153,8 @@ impl Mesh {
         multimap::insert(&mut index.shards, keys.shards, key);
         multimap::insert(&mut index.connections, keys.connections, key);
         multimap::insert(&mut index.backends, keys.backends, key);
+        multimap::insert(&mut index.hosts, keys.hosts, key);
+        multimap::insert(&mut index.policies, keys.policies, key);
         multimap::insert(&mut index.listener_sets, keys.listener_sets, &key.name);
     }
 
@@ -127,6 +165,8 @@ impl Mesh {
         multimap::remove(&mut index.shards, keys.shards, key);
         multimap::remove(&mut index.connections, keys.connections, key);
         multimap::remove(&mut index.backends, keys.backends, key);
+        multimap::remove(&mut index.hosts, keys.hosts, key);
+        multimap::remove(&mut index.policies, keys.policies, key);
         multimap::remove(&mut index.listener_sets, keys.listener_sets, &key.name);
     }
 
@@ -135,12 +175,16 @@ impl Mesh {
         if key.kind() == Kind::ListenerSet {
             keys.listener_sets = self.gateway_of(key);
         }
+        let target = self.any_policy_target(key);
+        let target = target.filter(|it| it.object_kind() != Kind::Service);
+        keys.policies = target.map(|it| target_key(&key.name, it));
         let parents = self.parents_of(key).iter();
         let parents = parents.filter_map(|parent| parent.gateway(&key.name));
         keys.routes.extend(parents);
         if keys.routes.is_empty() {
             return keys;
         }
+        keys.hosts = self.host_keys(key);
         if key.kind().routes_connections() {
             keys.connections.clone_from(&keys.routes);
         }

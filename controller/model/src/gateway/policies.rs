@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{ResolvedGateway, ResolvedListener};
 use crate::{
-    Kind, Mesh, Name, ObjectKey, ObjectTable, in_namespace,
+    Kind, Mesh, Name, ObjectKey, ObjectTable,
     kinds::{
         AuthorizationPolicySpec, BasicAuthPolicySpec, ExternalAuthPolicySpec, FaultPolicySpec,
         HttpPolicySpec, JwtPolicySpec, RateLimitPolicySpec, Spec,
@@ -132,7 +132,7 @@ pub fn rule_policies<'a>(
 fn policies<'a>(mesh: &'a Mesh, object: &ObjectKey, section: Option<&str>) -> GatewayPolicies<'a> {
     let scope = TargetScope {
         mesh,
-        object,
+        attached: mesh.policies_targeting(object),
         section,
     };
     let tokens = scope.select(mesh.jwt_policies(), |spec| spec.target_ref.as_ref());
@@ -156,7 +156,8 @@ fn policies<'a>(mesh: &'a Mesh, object: &ObjectKey, section: Option<&str>) -> Ga
 
 struct TargetScope<'a> {
     mesh: &'a Mesh,
-    object: &'a ObjectKey,
+    /// The policies of the object and of all its sections.
+    attached: Vec<&'a ObjectKey>,
     section: Option<&'a str>,
 }
 
@@ -169,12 +170,10 @@ impl TargetScope<'_> {
         target_of: fn(&S) -> Option<&PolicyTarget>,
     ) -> Vec<(&'t Name, &'t S)> {
         let (mut of_section, mut of_object) = (Vec::new(), Vec::new());
-        for (name, entry) in in_namespace(table, &self.object.name.namespace) {
+        let keys = self.attached.iter().filter(|key| key.kind() == S::KIND);
+        for (name, entry) in keys.filter_map(|key| table.get_key_value(&key.name)) {
             let spec = &entry.object.spec;
-            let target = target_of(spec).filter(|target| {
-                target.name == self.object.name.name && target.object_kind() == self.object.kind()
-            });
-            match target.map(|target| target.section_name.as_deref()) {
+            match target_of(spec).map(|target| target.section_name.as_deref()) {
                 Some(None) => of_object.push((name, spec)),
                 Some(section) if section == self.section => of_section.push((name, spec)),
                 _ => {}

@@ -118,9 +118,9 @@ impl Mesh {
     pub fn peer_rules(&self, route: &ObjectKey, rule: usize) -> Vec<(ObjectKey, usize)> {
         let requests = self.rule_requests(route, rule);
         let mut routes = BTreeSet::from([route.clone()]);
-        if requests.is_conditional {
-            let gateways = self.gateways_of(route);
-            routes.extend(self.routes_in(&route.name.namespace).filter(|other| {
+        let gateways = requests.is_conditional.then(|| self.gateways_of(route));
+        if let Some(gateways) = gateways.filter(|it| !it.is_empty()) {
+            routes.extend(self.routes_for_hosts_of(route).into_iter().filter(|other| {
                 other.kind() == route.kind()
                     && self.share_hostname(route, other)
                     && !self.gateways_of(other).is_disjoint(&gateways)

@@ -7,7 +7,7 @@ use xds_api::gateway::shard_of;
 use crate::gateway::{self, GatewayIndex, hostnames_intersect, resolve};
 use crate::references::conditions::{Condition, route_conditions};
 use crate::testing::{TestLog, puts, service, tls_secret};
-use crate::{AnyObject, Command, Kind, Mesh, Name, ObjectKey};
+use crate::{AnyObject, Command, Kind, Mesh, Name, ObjectKey, State};
 
 const HTTP: &str = "{name: http, port: 80, protocol: HTTP}";
 const TO_WEB: &str =
@@ -316,4 +316,62 @@ fn the_older_route_wins() {
     check(xds_api::node::LEVEL, ["site", "a-new"]);
     // Routes from before an upgrade keep their order.
     check(2, ["a-new", "site"]);
+}
+
+#[test]
+fn peer_rules_are_found_by_hostname_and_by_wildcard() {
+    let conditional = |name: &str, hostnames: &str| {
+        let rules = "rules: [{matches: [{headers: [{name: x, value: a}]}]}]";
+        let spec = format!("parentRefs: [{{name: edge}}], hostnames: [{hostnames}], {rules}");
+        object(Kind::HttpRoute, name, &spec)
+    };
+    let routes = [
+        ("a", "a.example", "a ab any wild"),
+        ("ab", "a.example, b.test", "a ab any b wild"),
+        ("any", "", "a ab any b wild"),
+        ("b", "b.test", "ab any b"),
+        ("wild", "c.test, '*.example'", "a ab any wild"),
+    ];
+    let manifests = routes.map(|(name, hostnames, _)| conditional(name, hostnames));
+    let mesh = synced(&manifests.concat());
+    for (name, _, expected) in routes {
+        let peers = mesh.peer_rules(&key(Kind::HttpRoute, name), 0);
+        let names = Vec::from_iter(peers.iter().map(|(route, _)| route.name.name.as_str()));
+        assert_eq!(names.join(" "), expected, "{name}");
+    }
+}
+
+#[test]
+fn a_policy_moves_with_its_target_reference() {
+    let mut log = log();
+    let routes = edge(HTTP, "") + &route("a", "", "") + &route("b", "", "");
+    log.put(&routes).into_result().unwrap();
+    let before = log.state.mesh().gateway_index.clone();
+    for (target, expected) in [("a", [true, false]), ("b", [false, true])] {
+        let spec = format!("targetRef: {{kind: HTTPRoute, name: {target}}}, rules: [{{}}]");
+        let policy = object(Kind::AuthorizationPolicy, "staff", &spec);
+        log.put(&policy).into_result().unwrap();
+        let is_restricted = |name| log.state.mesh().is_restricted(&key(Kind::HttpRoute, name));
+        assert_eq!(["a", "b"].map(is_restricted), expected);
+    }
+    log.delete(Kind::AuthorizationPolicy, "default", "staff");
+    assert_eq!(log.state.mesh().gateway_index, before);
+}
+
+#[test]
+fn a_gateway_has_its_policies_after_a_snapshot_is_restored() {
+    let mut log = log();
+    let issuer = "{issuer: a, audiences: [web], jwksUrl: 'https://a.example/keys'}";
+    let spec = format!("targetRef: {{kind: Gateway, name: edge}}, issuers: [{issuer}]");
+    let objects = edge(HTTP, "") + &object(Kind::JwtPolicy, "login", &spec);
+    log.put(&objects).into_result().unwrap();
+    let bytes: Vec<u8> = log.state.encode().flatten().collect();
+    let mesh = State::decode(&bytes[..]).unwrap().mesh;
+    let resolved = resolve(&mesh, &Name::new("default", "edge")).unwrap();
+    let listener = resolved.served().next().unwrap();
+    assert!(
+        gateway::listener_policies(&mesh, &resolved, listener)
+            .jwt
+            .is_some()
+    );
 }

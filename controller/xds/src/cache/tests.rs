@@ -1,6 +1,8 @@
 //! Tests that cached resources always equal freshly built ones.
 #![allow(clippy::unwrap_used)]
 
+mod wakeups;
+
 use std::net::SocketAddr;
 use std::sync::LazyLock;
 

@@ -48,6 +48,8 @@ fn a_change_wakes_only_the_streams_that_depend_on_it() {
     check(&grpc, endpoints_of("api"), false);
     let envoy = interest(Dialect::Envoy, TypeUrl::Cluster, &[]);
     check(&envoy, endpoints_of("api"), true);
+    check(&envoy, workload("caller"), true);
+    check(&envoy, workload("web"), false);
     let many = interest(
         Dialect::Native,
         TypeUrl::Route,
