@@ -1,6 +1,8 @@
 //! The write path. Proposals are forwarded to the leader, which batches all queued ones into one
 //! log entry and responds to each individually.
 
+mod group_commit;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +28,7 @@ use controller_core::consensus::ConsensusError;
 use controller_model::limits::MAX_WRITE_BYTES;
 use controller_model::{ApplyResult, Command, Proposal};
 use controller_store::disk_space::DiskMonitor;
+use group_commit::GroupCommit;
 
 /// Capacity of the leader's proposal queue. Further callers wait for a slot.
 pub(super) const QUEUE_CAPACITY: usize = 16 << 10;
@@ -260,21 +263,25 @@ pub(super) async fn run(
         next_disk_check: Instant::now(),
     };
     let mut in_flight: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
+    let (mut group, mut last_batch) = (GroupCommit::default(), 0);
     loop {
         tokio::select! {
             () = stopping.cancelled() => break,
             Some(()) = in_flight.next() => {}
             first = queue.recv(), if in_flight.len() < MAX_IN_FLIGHT => {
                 let Some(first) = first else { break };
+                let overlapping = if in_flight.is_empty() { 0 } else { last_batch };
                 if !in_flight.is_empty() {
                     tokio::time::timeout(MAX_BATCH_DELAY, in_flight.next()).await.ok();
                 }
+                group.fill(overlapping, || queue.len() + 1).await;
                 let Some(now) = clock.now(&raft, &core).await else {
                     let text = "the cluster is new, and too few controllers have reported their clocks; nothing was written";
                     fail_all(vec![first.reply], &LeaderError::Unavailable(text.into()));
                     continue;
                 };
                 let batch = collect_batch(first, now, core.leader_term(), &mut queue);
+                last_batch = batch.proposals.len();
                 if let Some(completion) = batcher.submit(batch).await {
                     in_flight.push(completion);
                 }

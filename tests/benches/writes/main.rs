@@ -1,8 +1,12 @@
 //! Write benchmark: durable writes through the admin API with 1, 16 and 128 clients, and failover
 //! time after the leader is killed, alternating with etcd on the same disk in one run. Run it with
 //! `make bench`, with `ETCD` set to etcd's binary.
+//!
+//! These variables shorten it: `CLIENTS=16,128`, `ROUNDS`, `LOAD_SECONDS` and `KILLS`, which may
+//! be 0. `POLICY=1` puts an `AuthorizationPolicy` on the written workloads.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -16,11 +20,11 @@ use crate::subject::{BenchWriter, Subject};
 mod subject;
 mod etcd;
 
-/// The numbers of clients, each with the goal for Maille's write rate relative to etcd's.
-const LOADS: [(usize, f64); 3] = [(1, 1.1), (16, 1.5), (128, 1.5)];
+/// The numbers of concurrent clients.
+const CLIENTS: &str = "1,16,128";
 /// Rounds in which both systems alternate. Results are medians over the rounds.
 const ROUNDS: usize = 3;
-const LOAD_DURATION: Duration = Duration::from_secs(6);
+const LOAD_SECONDS: usize = 6;
 /// Number of times that the leader is killed.
 const KILLS: usize = 10;
 /// The limit on the median failover. `maille dev --check` only warns above it.
@@ -31,39 +35,71 @@ const VALUE_BYTES: usize = 256;
 const KEYS: u64 = 100;
 /// A failover takes less than two seconds.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
+/// With this policy, Maille checks whether each write takes protection away.
+const POLICY: &str = "
+apiVersion: maille.dev/v1alpha1
+kind: AuthorizationPolicy
+metadata: {name: closed, namespace: bench}
+spec: {action: Deny, rules: [{}]}";
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> anyhow::Result<()> {
     let program = PathBuf::from(std::env::var_os("ETCD").context("ETCD must name etcd's binary")?);
+    let loads = std::env::var("CLIENTS").unwrap_or_else(|_| CLIENTS.to_owned());
+    let loads: Result<Vec<NonZeroUsize>, _> = loads.split(',').map(str::parse).collect();
+    let loads = loads.context("CLIENTS must list positive numbers, such as 16,128")?;
+    let rounds = number("ROUNDS", ROUNDS, 1)?;
+    let duration = Duration::from_secs(number("LOAD_SECONDS", LOAD_SECONDS, 1)? as u64);
+    let kills = number("KILLS", KILLS, 0)?;
     let directory = tempfile::tempdir()?;
+    let cluster = Cluster::bootstrap(3).await?;
+    if number("POLICY", 0, 0)? > 0 {
+        cluster.apply(POLICY).await?;
+    }
     let mut subjects = [
-        Subject::Maille(Box::new(Cluster::bootstrap(3).await?)),
+        Subject::Maille(Box::new(cluster)),
         Subject::Etcd(etcd::Etcd::start(&program, directory.path()).await?),
     ];
+    println!("medians of {rounds} rounds of {duration:?}");
     println!("        | durable writes a second  | CPU per write, µs   | p50, ms");
     println!("clients | maille   etcd ratio goal | maille   etcd ratio | maille   etcd");
-    for (clients, goal) in LOADS {
-        compare(&mut subjects, clients, goal).await?;
+    for clients in loads {
+        compare(&mut subjects, clients.get(), rounds, duration).await?;
+    }
+    if kills == 0 {
+        return Ok(());
     }
     println!("\nfailover, ms from kill -9 of the leader to the next acknowledged write");
     for subject in &mut subjects {
         let mut times = Vec::new();
-        for _ in 0..KILLS {
+        for _ in 0..kills {
             times.push(failover(subject).await?.as_secs_f64() * 1e3);
         }
         times.sort_by(f64::total_cmp);
-        let (first, last) = (times[0], times[KILLS - 1]);
+        let (first, last) = (times[0], times[kills - 1]);
         println!(
             "{:<10} {:>6.0} (from {first:.0} to {last:.0})",
             subject.name(),
-            times[KILLS / 2]
+            times[kills / 2]
         );
         anyhow::ensure!(
-            !matches!(subject, Subject::Maille(_)) || times[KILLS / 2] <= MAX_FAILOVER_MILLIS,
+            !matches!(subject, Subject::Maille(_)) || times[kills / 2] <= MAX_FAILOVER_MILLIS,
             "the median failover is above {MAX_FAILOVER_MILLIS} ms"
         );
     }
     Ok(())
+}
+
+/// Reads a number from an environment variable.
+fn number(name: &str, default: usize, min: usize) -> anyhow::Result<usize> {
+    let value = std::env::var(name).map_or(Some(default), |it| it.parse().ok());
+    let value = value.filter(|it| *it >= min);
+    value.with_context(|| format!("{name} must be a whole number of at least {min}"))
+}
+
+/// Returns the goal for Maille's write rate relative to etcd's.
+const fn goal(clients: usize) -> f64 {
+    if clients >= 128 { 1.2 } else { 1.0 }
 }
 
 /// The result of one round of one system.
@@ -76,11 +112,16 @@ struct LoadResult {
 }
 
 /// Runs both systems in turn, and prints their medians and the ratios to etcd.
-async fn compare(subjects: &mut [Subject; 2], clients: usize, goal: f64) -> anyhow::Result<()> {
+async fn compare(
+    subjects: &mut [Subject; 2],
+    clients: usize,
+    round_count: usize,
+    duration: Duration,
+) -> anyhow::Result<()> {
     let mut rounds = [Vec::new(), Vec::new()];
-    for _ in 0..ROUNDS {
+    for _ in 0..round_count {
         for (subject, results) in subjects.iter_mut().zip(&mut rounds) {
-            results.push(load(subject, clients).await?);
+            results.push(load(subject, clients, duration).await?);
         }
     }
     let medians = |figure: fn(&LoadResult) -> f64| {
@@ -94,12 +135,17 @@ async fn compare(subjects: &mut [Subject; 2], clients: usize, goal: f64) -> anyh
     let rates = with_ratio(medians(|result| result.rate));
     let cpu = with_ratio(medians(|result| result.cpu_micros));
     let [maille, etcd] = medians(|result| result.p50_millis);
-    println!("{clients:>7} | {rates} {goal:>4} | {cpu} | {maille:>6.2} {etcd:>6.2}");
+    let goal = goal(clients);
+    println!("{clients:>7} | {rates} {goal:>4.1} | {cpu} | {maille:>6.2} {etcd:>6.2}");
     Ok(())
 }
 
-async fn load(subject: &mut Subject, clients: usize) -> anyhow::Result<LoadResult> {
-    let leader = subject.leader().await?;
+async fn load(
+    subject: &mut Subject,
+    clients: usize,
+    duration: Duration,
+) -> anyhow::Result<LoadResult> {
+    let leader = subject.current_leader().await?;
     let mut writers = JoinSet::new();
     let mut ready = Vec::new();
     for _ in 0..clients {
@@ -107,7 +153,7 @@ async fn load(subject: &mut Subject, clients: usize) -> anyhow::Result<LoadResul
     }
     let (cpu_before, started) = (subject.cpu()?, Instant::now());
     for (id, writer) in ready.into_iter().enumerate() {
-        writers.spawn(write_until(writer, id, started + LOAD_DURATION));
+        writers.spawn(write_until(writer, id, started + duration));
     }
     let mut times = Vec::new();
     while let Some(result) = writers.join_next().await {

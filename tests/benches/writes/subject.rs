@@ -43,6 +43,20 @@ impl Subject {
         }
     }
 
+    /// Like [`Self::leader`], but leaves the members idle. Maille's full status would fill each
+    /// controller's xDS cache, as if every workload had a proxy, while etcd has no watchers.
+    pub(crate) async fn current_leader(&mut self) -> anyhow::Result<usize> {
+        if let Self::Maille(cluster) = self {
+            let mut client = cluster.admin(0).await?;
+            let health = client.health(api::HealthRequest::default()).await?;
+            let leader = health.into_inner().status.unwrap_or_default().leader;
+            if let Some(index) = cluster.controllers.iter().position(|it| it.name == leader) {
+                return Ok(index);
+            }
+        }
+        self.leader().await
+    }
+
     /// Returns the indexes of the running members.
     pub(crate) fn running(&self) -> Vec<usize> {
         match self {
