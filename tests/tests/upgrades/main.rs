@@ -7,6 +7,7 @@ mod finalize;
 mod new_kinds;
 mod old_sidecars;
 mod protocol;
+mod reports;
 mod rollback;
 mod traffic;
 
