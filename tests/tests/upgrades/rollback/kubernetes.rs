@@ -78,6 +78,8 @@ async fn load_images(
             .join(binary.file_name().context("a binary has a name")?);
         run(Path::new("strip"), &[Path::new("-o"), &copy, &binary]).await?;
     }
+    // Collecting the licences may need the network, from which the cluster is isolated.
+    std::fs::write(work.path().join("copyright"), "")?;
     let arguments = [
         work.path(),
         &work.path().join("images"),
