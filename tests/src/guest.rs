@@ -41,8 +41,10 @@ impl Guest {
 
         let file = |name: &str| peer("guest", &format!("guest/{name}"));
         let [disk, kernel, initrd] = ["disk", "kernel", "initrd"].map(file);
+        // With two emulated processors, QEMU 7.2 can run stale code while the kernel patches
+        // itself, and the kernel panics.
         let options = format!(
-            "-accel tcg -cpu Westmere -smp 2 -m 3072 -nodefaults -display none -serial stdio -snapshot
+            "-accel tcg -cpu Westmere -smp 1 -m 3072 -nodefaults -display none -serial stdio -snapshot
             -kernel {} -initrd {} -device virtio-rng-pci
             -drive file={},format=raw,if=virtio -drive file={shared},format=raw,if=virtio
             -netdev tap,id=net,ifname=guest,script=no,downscript=no
