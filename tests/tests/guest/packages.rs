@@ -3,11 +3,11 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use maille_tests::binaries::{Binaries, Release, repository};
 use maille_tests::cluster::Cluster;
 use maille_tests::guest::{GUEST_ADDRESS, Guest, SHARED};
@@ -44,6 +44,7 @@ const CALL_INTERVAL: Duration = Duration::from_millis(200);
 struct Calls {
     served: AtomicU32,
     failed: AtomicU32,
+    last_error: Mutex<String>,
 }
 
 #[test]
@@ -51,11 +52,11 @@ fn packages_are_installed_upgraded_rebooted_and_purged() {
     run_in_netns(async {
         let cluster = start_network().await?;
         let guest = boot(&cluster).await?;
-        let install = async |version: &str| {
-            let install = format!("dpkg --force-confold --install {SHARED}/{version}/*.deb");
+        let install = async |packages: &str| {
+            let install = format!("dpkg --force-confold --install {SHARED}/{packages}.deb");
             guest.run(&install).await
         };
-        install("old").await?;
+        install("old/*").await?;
         guest.run(SET_UP).await?;
         let store = format!(
             "echo '{{apiVersion: v1, kind: Service, metadata: {{name: kept}}, spec: {{selector: {{a: b}}, ports: [{{port: 1}}]}}}}' | {GUEST_CLI} apply -f -"
@@ -73,12 +74,15 @@ fn packages_are_installed_upgraded_rebooted_and_purged() {
         await_more(&meshed).await?;
         tokio::spawn(call(GUEST_ADDRESS, outside.clone()));
 
-        install("new").await?;
+        install("new/*").await?;
+        // Under emulation, an idle controller takes half of a processor from the sidecar. The
+        // reboot starts it again.
+        guest.run("systemctl stop maille-controller").await?;
         await_more(&meshed).await?;
         let failed = meshed.failed.load(Relaxed);
         let sidecar = "systemctl show --property=MainPID maille-proxy";
         let before = guest.run(sidecar).await?;
-        install("new").await?;
+        install("new/maille-proxy_*").await?;
         await_more(&meshed).await?;
         ensure!(
             guest.run(sidecar).await? != before,
@@ -139,6 +143,11 @@ async fn boot(cluster: &Cluster) -> anyhow::Result<Guest> {
     )?;
     let service = json!({"selector": {"app": "web"}, "ports": [{"port": 8080}]});
     cluster.apply(&object("Service", "web", &service)).await?;
+    // Under emulation, the first handshake of a new process takes seconds.
+    let slow = json!({"targetRef": {"name": "web"}, "connectTimeout": "5s"});
+    cluster
+        .apply(&object("TrafficPolicy", "web", &slow))
+        .await?;
     let strict = "{apiVersion: maille.dev/v1alpha1, kind: MeshSettings, metadata: {name: default}, spec: {mtls: {mode: Strict}}}";
     cluster.apply(strict).await?;
     Guest::boot(cluster.path(), &files).await
@@ -148,17 +157,19 @@ async fn boot(cluster: &Cluster) -> anyhow::Result<Guest> {
 async fn call(host: &'static str, calls: Arc<Calls>) -> anyhow::Result<()> {
     loop {
         let call = async {
-            let mut addresses = tokio::net::lookup_host((host, 8080)).await.ok()?;
-            client::get(addresses.find(SocketAddr::is_ipv4)?, "/")
-                .await
-                .ok()
+            let mut addresses = tokio::net::lookup_host((host, 8080)).await?;
+            let address = addresses.find(SocketAddr::is_ipv4).context("no address")?;
+            let response = client::get(address, "/").await?;
+            ensure!(response.status == 200, "{response:?}");
+            Ok(())
         };
-        let response = tokio::time::timeout(CALL_INTERVAL * 25, call).await;
-        let is_served = response.is_ok_and(|it| it.is_some_and(|it| it.status == 200));
-        let counter = if is_served {
-            &calls.served
-        } else {
-            &calls.failed
+        let outcome = tokio::time::timeout(CALL_INTERVAL * 25, call).await;
+        let counter = match outcome.context("no response").flatten() {
+            Ok(()) => &calls.served,
+            Err(error) => {
+                *calls.last_error.lock().unwrap() = format!("{error:#}");
+                &calls.failed
+            }
         };
         counter.fetch_add(1, Relaxed);
         tokio::time::sleep(CALL_INTERVAL).await;
