@@ -26,8 +26,8 @@ async fn check_upgrade(release: Release) -> anyhow::Result<()> {
     let check = Checker::for_hosts(&cluster);
     check.passes("one-version").await?;
     // A new leader may not have heard from every member yet.
-    let report = check.passes("members-reachable").await?;
-    report.expect("same-version-here", "warning", &["matching CLI"])?;
+    check.passes("members-reachable").await?;
+    let report = check.warns("same-version-here", &["matching CLI"]).await?;
     ensure!(report.passed, "{report:#?}");
     report.expect("one-leader", "ok", &[])?;
     if release == Release::V0_1_0 {
