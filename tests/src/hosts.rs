@@ -54,6 +54,7 @@ pub struct Host {
     /// Its address.
     pub address: IpAddr,
     sidecar: Option<Sidecar>,
+    watcher: Option<Process>,
     programs: Vec<Process>,
     /// The arguments of `nsenter` for its network and host name.
     enter: Vec<String>,
@@ -81,6 +82,7 @@ impl Host {
         let mut host = Host {
             address: format!("10.99.0.{number}").parse()?,
             sidecar: None,
+            watcher: None,
             programs: vec![holder],
             enter: vec![format!("--target={pid}"), "--net".into(), "--uts".into()],
             applications: NamespaceRuntime::new(pid, 0)?,
@@ -95,6 +97,7 @@ impl Host {
         ))
         .await?;
         host.spawn(cluster, &format!("{name}-watcher"), &init, &["watch"])?;
+        host.watcher = host.programs.pop();
         Ok(host)
     }
 
@@ -112,7 +115,22 @@ impl Host {
             config["listen"]["dns"] = json!(["127.0.0.1:4753"]);
             customize(config);
         });
-        let mut sidecar = sidecar.await?;
+        self.launch(sidecar.await?).await
+    }
+
+    /// Kills the sidecar, and starts it again. Fails if it does not become ready.
+    pub async fn restart_sidecar(&mut self) -> anyhow::Result<()> {
+        let sidecar = self.sidecar.take().context("the host has no sidecar")?;
+        self.launch(sidecar).await
+    }
+
+    /// Kills `maille-init watch`, which leaves the rules in place. Fails if it is not running.
+    pub async fn kill_watcher(&mut self) -> anyhow::Result<()> {
+        let watcher = self.watcher.take().context("the host has no watcher")?;
+        watcher.kill().await
+    }
+
+    async fn launch(&mut self, mut sidecar: Sidecar) -> anyhow::Result<()> {
         let start = || async move {
             sidecar.restart().await?;
             sidecar.ready().await?;

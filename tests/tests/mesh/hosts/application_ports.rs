@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use hyper::Request;
 use maille_tests::application::Application;
+use maille_tests::check::Checker;
 use maille_tests::cluster::Cluster;
 use maille_tests::hosts::{Host, run_in_netns, start_network};
 use maille_tests::identity::{self, TestIdentity};
@@ -87,6 +88,46 @@ fn a_new_firewall_rule_reaches_a_pooled_connection() {
         })
         .await
     });
+}
+
+#[test]
+fn the_mesh_port_stays_closed_if_a_sidecar_restarts_without_its_watcher() {
+    run_in_netns(check_restart_without_watcher(Native));
+}
+
+#[test]
+fn the_mesh_port_stays_closed_if_envoy_restarts_without_its_watcher() {
+    run_in_netns(check_restart_without_watcher(Envoy));
+}
+
+async fn check_restart_without_watcher(server: SidecarKind) -> anyhow::Result<()> {
+    let mut testbed = Testbed::start([Native, server]).await?;
+    testbed.set_mtls("Strict", "Application").await?;
+    let peer = identity::obtain(&testbed.cluster, NAMESPACE, "peer").await?;
+    let mesh_port = testbed.db.port(4743);
+    let ensure_closed = async || {
+        let response = plain_request(&peer, mesh_port).await;
+        ensure!(response.is_err(), "the mesh port leads to the application");
+        Ok(())
+    };
+    wait::until("the mesh port is closed", TIMEOUT, ensure_closed).await?;
+
+    testbed.db.kill_watcher().await?;
+    testbed.db.restart_sidecar().await?;
+    let checker = Checker::for_hosts(&testbed.cluster);
+    let probe = async {
+        loop {
+            ensure_closed().await?;
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::select! {
+        failure = probe => return failure,
+        report = checker.warns("host-rules", &["shop/db", "watcher has stopped"]) => report?,
+    };
+    let call = async { is_identified(resolve("db.shop.mesh", HTTP).await?).await };
+    ensure!(testbed.web.run(call).await?);
+    Ok(())
 }
 
 /// Goes through all steps under traffic, with the kinds of the client and the server.
