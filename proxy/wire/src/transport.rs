@@ -14,6 +14,7 @@
 //! - A PING stands for a keepalive ping of the client application.
 
 mod addresses;
+mod linger;
 mod batch;
 mod bulk;
 mod placement;

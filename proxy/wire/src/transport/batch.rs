@@ -8,6 +8,7 @@
 //! [`BatchedIo`] makes the task yield earlier, so that streams consume the data while it is still
 //! in the CPU's cache.
 
+use super::linger::linger;
 use parking_lot::Mutex;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -35,6 +36,7 @@ struct Batch<I> {
     failure: Option<io::Error>,
     /// The bytes read since the last flush.
     received: usize,
+    is_shut_down: bool,
 }
 
 /// Batches the writes to `io`. One task must use both results.
@@ -45,6 +47,7 @@ pub(super) fn batch_writes<I>(io: I) -> (BatchedIo<I>, BatchFlusher<I>) {
         needs_flush: false,
         failure: None,
         received: 0,
+        is_shut_down: false,
     }));
     (BatchedIo(batch.clone()), BatchFlusher(batch))
 }
@@ -58,6 +61,15 @@ impl<I: AsyncWrite + Unpin> BatchFlusher<I> {
             (batch.failure, batch.needs_flush) = (Some(error), false);
             context.waker().wake_by_ref();
         }
+    }
+}
+
+impl<I: AsyncRead + Unpin> BatchFlusher<I> {
+    /// Closes the connection, which `h2` must have dropped. After a shutdown, returns a future that
+    /// does so once the peer has read everything. It is boxed, to keep open connections small.
+    pub(super) fn close(self) -> Option<Pin<Box<impl Future<Output = ()>>>> {
+        let batch = Arc::into_inner(self.0)?.into_inner();
+        batch.is_shut_down.then(|| Box::pin(linger(batch.io)))
     }
 }
 
@@ -169,7 +181,9 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for BatchedIo<I> {
         let mut batch = self.0.lock();
         batch.take_failure()?;
         ready!(batch.poll_flush(context))?;
-        Pin::new(&mut batch.io).poll_shutdown(context)
+        ready!(Pin::new(&mut batch.io).poll_shutdown(context))?;
+        batch.is_shut_down = true;
+        Poll::Ready(Ok(()))
     }
 }
 

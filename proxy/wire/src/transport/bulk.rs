@@ -9,22 +9,45 @@ use tokio::time::Instant;
 
 /// The bytes that make a stream a bulk transfer. They take several round trips on a lossy path.
 const BULK_BYTES: usize = 64 * 1024;
-/// A transfer has paused if it carries fewer than [`BULK_BYTES`] in this time, as a watch does
-/// after its initial list.
+/// Transfers have paused if together they carry fewer than [`BULK_BYTES`] in this time, as a watch
+/// does after its initial list.
 const PAUSE_AFTER: Duration = Duration::from_secs(2);
 
 /// The bulk transfers of one connection.
 #[derive(Debug, Default)]
 pub(super) struct BulkTransfers {
     open: AtomicUsize,
+    /// The bytes of all transfers since `progressed_at`.
+    bytes: AtomicUsize,
     progressed_at: Mutex<Option<Instant>>,
 }
 
+/// The state of a connection's bulk transfers, ordered from best to worst for a new stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum BulkState {
+    None,
+    /// The transfers are idle, or the connection has stalled.
+    Paused,
+    Active,
+}
+
 impl BulkTransfers {
-    /// Returns whether a transfer is open and has not paused.
-    pub(super) fn is_active(&self, now: Instant) -> bool {
+    pub(super) fn state(&self, now: Instant) -> BulkState {
         let is_recent = |at: Instant| now < at + PAUSE_AFTER;
-        self.open.load(Relaxed) > 0 && self.progressed_at.lock().is_some_and(is_recent)
+        if self.open.load(Relaxed) == 0 {
+            BulkState::None
+        } else if self.progressed_at.lock().is_some_and(is_recent) {
+            BulkState::Active
+        } else {
+            BulkState::Paused
+        }
+    }
+
+    fn count(&self, bytes: usize) {
+        if self.bytes.fetch_add(bytes, Relaxed) + bytes >= BULK_BYTES {
+            self.bytes.store(0, Relaxed);
+            *self.progressed_at.lock() = Some(Instant::now());
+        }
     }
 }
 
@@ -35,7 +58,7 @@ pub(crate) struct StreamMeter(Option<Arc<MeteredStream>>);
 #[derive(Debug)]
 struct MeteredStream {
     transfers: Arc<BulkTransfers>,
-    /// The bytes since the stream last reported progress.
+    /// The bytes until the stream became a bulk transfer.
     bytes: AtomicUsize,
     is_bulk: AtomicBool,
 }
@@ -52,13 +75,13 @@ impl StreamMeter {
     /// Counts bytes that the stream has sent or received.
     pub(super) fn count(&self, bytes: usize) {
         let Some(stream) = &self.0 else { return };
-        if stream.bytes.fetch_add(bytes, Relaxed) + bytes < BULK_BYTES {
-            return;
-        }
-        stream.bytes.store(0, Relaxed);
-        *stream.transfers.progressed_at.lock() = Some(Instant::now());
-        if !stream.is_bulk.swap(true, Relaxed) {
+        if stream.is_bulk.load(Relaxed) {
+            stream.transfers.count(bytes);
+        } else if stream.bytes.fetch_add(bytes, Relaxed) + bytes >= BULK_BYTES
+            && !stream.is_bulk.swap(true, Relaxed)
+        {
             stream.transfers.open.fetch_add(1, Relaxed);
+            stream.transfers.count(BULK_BYTES);
         }
     }
 
@@ -92,12 +115,26 @@ mod tests {
         let [small, large] = [(); 2].map(|()| StreamMeter::new(&transfers));
         small.count(BULK_BYTES - 1);
         large.count(BULK_BYTES - 1);
-        assert!(!transfers.is_active(start));
+        assert_eq!(transfers.state(start), BulkState::None);
         large.count(1);
         large.count(BULK_BYTES);
-        assert!(transfers.is_active(start));
-        assert!(!transfers.is_active(Instant::now() + PAUSE_AFTER));
+        assert_eq!(transfers.state(start), BulkState::Active);
+        assert_eq!(
+            transfers.state(Instant::now() + PAUSE_AFTER),
+            BulkState::Paused
+        );
         drop(large);
-        assert!(!transfers.is_active(start));
+        assert_eq!(transfers.state(start), BulkState::None);
+    }
+
+    #[test]
+    fn slow_transfers_keep_their_connection_active_together() {
+        let transfers = Arc::<BulkTransfers>::default();
+        let meters = [(); 4].map(|()| StreamMeter::new(&transfers));
+        meters.iter().for_each(|it| it.count(BULK_BYTES));
+        let start = Instant::now();
+        *transfers.progressed_at.lock() = None;
+        meters.iter().for_each(|it| it.count(BULK_BYTES / 4));
+        assert_eq!(transfers.state(start), BulkState::Active);
     }
 }

@@ -1,7 +1,7 @@
 //! The client side of one HTTP/2 connection.
 
 use super::batch::batch_writes;
-use super::bulk::{BulkTransfers, StreamMeter};
+use super::bulk::{BulkState, BulkTransfers, StreamMeter};
 use super::driver::Driver;
 use super::flow_control::{MESH_WINDOWS, UnreadBytes, WindowTuner};
 use super::keepalive::{ClientPings, PingWatch};
@@ -195,7 +195,7 @@ impl Connection {
         ConnectionUsage {
             accepts_streams: self.accepts_streams(&state),
             streams: state.streams,
-            has_bulk: self.bulk.get().is_some_and(|it| it.is_active(now)),
+            bulk: self.bulk.get().map_or(BulkState::None, |it| it.state(now)),
             received_at: if has_received { now } else { state.received_at },
             silent_since: state.silent_since.filter(|_| !has_received),
         }

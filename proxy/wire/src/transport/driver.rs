@@ -72,7 +72,11 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Driver<I> {
             result
         });
         if let Err(error) = result.await {
-            tracing::debug!(%error, "HTTP/2 connection closed");
+            return tracing::debug!(%error, "HTTP/2 connection closed");
+        }
+        drop(self);
+        if let Some(lingering) = flusher.close() {
+            lingering.await;
         }
     }
 

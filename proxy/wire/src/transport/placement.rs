@@ -5,6 +5,7 @@
 //! detect a loss by the next packet, instead of by a timeout. A tunnel lives long, so it prefers a
 //! connection of its own.
 
+use super::bulk::BulkState;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -24,7 +25,7 @@ pub(super) enum StreamUse {
 pub(super) struct ConnectionUsage {
     pub(super) accepts_streams: bool,
     pub(super) streams: u32,
-    pub(super) has_bulk: bool,
+    pub(super) bulk: BulkState,
     /// When the server last sent data, to within a second.
     pub(super) received_at: Instant,
     pub(super) silent_since: Option<Instant>,
@@ -46,14 +47,14 @@ pub(super) fn place(connections: &[ConnectionUsage], stream: StreamUse) -> Optio
         usage.accepts_streams && Some(usage.received_at + ALIVE_MARGIN) > silent_since
     };
     let cost = |usage: &ConnectionUsage| {
-        let avoids_others = usage.has_bulk || stream == StreamUse::Tunnel;
-        (
-            usage.has_bulk,
-            if avoids_others { usage.streams } else { 0 },
-        )
+        let has_bulk = usage.bulk == BulkState::Active;
+        let avoids_others = has_bulk || stream == StreamUse::Tunnel;
+        (has_bulk, if avoids_others { usage.streams } else { 0 })
     };
     let usable = (0..).zip(connections).filter(|(_, usage)| is_usable(usage));
-    let (cost, index) = usable.map(|(index, usage)| (cost(usage), index)).min()?;
+    // A transfer that has paused may be the first sign of a broken path, so it breaks a tie.
+    let ranked = usable.map(|(index, usage)| (cost(usage), usage.bulk, index));
+    let (cost, _, index) = ranked.min()?;
     Some(Placement {
         index,
         is_contended: cost != (false, 0),
@@ -65,11 +66,11 @@ mod tests {
     use super::StreamUse::{Request, Tunnel};
     use super::*;
 
-    fn usage(streams: u32, has_bulk: bool) -> ConnectionUsage {
+    fn usage(streams: u32, bulk: BulkState) -> ConnectionUsage {
         ConnectionUsage {
             accepts_streams: true,
             streams,
-            has_bulk,
+            bulk,
             received_at: Instant::now(),
             silent_since: None,
         }
@@ -83,16 +84,31 @@ mod tests {
 
     #[test]
     fn requests_share_and_tunnels_spread_and_both_avoid_bulk_transfers() {
-        let (idle, busy, bulk) = (usage(0, false), usage(9, false), usage(1, true));
+        let (idle, busy, bulk) = (
+            usage(0, BulkState::None),
+            usage(9, BulkState::None),
+            usage(1, BulkState::Active),
+        );
         check(&[bulk, busy, idle], Request, Some((1, false)));
-        check(&[usage(2, true), bulk], Request, Some((1, true)));
+        check(
+            &[usage(2, BulkState::Active), bulk],
+            Request,
+            Some((1, true)),
+        );
         check(&[bulk, busy, idle], Tunnel, Some((2, false)));
         check(&[bulk, busy], Tunnel, Some((1, true)));
     }
 
     #[test]
+    fn requests_avoid_a_paused_transfer_without_adding_a_connection() {
+        let (paused, busy) = (usage(1, BulkState::Paused), usage(9, BulkState::None));
+        check(&[paused, busy], Request, Some((1, false)));
+        check(&[paused], Request, Some((0, false)));
+    }
+
+    #[test]
     fn after_a_silence_only_connections_that_still_receive_are_used() {
-        let [mut silent, idle, mut alive] = [usage(0, false); 3];
+        let [mut silent, idle, mut alive] = [usage(0, BulkState::None); 3];
         let later = idle.received_at + Duration::from_secs(4);
         (silent.accepts_streams, silent.silent_since) = (false, Some(later));
         alive.received_at = later;

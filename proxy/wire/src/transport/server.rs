@@ -1,5 +1,5 @@
 //! The server side of one HTTP/2 connection. Streams run inside the connection's task, so their
-//! writes share one flush and they stop when the connection closes.
+//! writes share one flush and they stop when the connection fails.
 
 use super::batch::batch_writes;
 use super::closing::ClosingWatch;
@@ -110,15 +110,21 @@ where
     F: Future<Output = ()>,
 {
     let (io, flusher) = batch_writes(io);
-    let mut serving = pin!(serve_streams(
-        io, path, client, limits, work, closing, handler
-    ));
-    poll_fn(|context| {
-        let result = serving.as_mut().poll(context);
-        flusher.flush(context);
-        result
-    })
-    .await
+    {
+        let mut serving = pin!(serve_streams(
+            io, path, client, limits, work, closing, handler
+        ));
+        poll_fn(|context| {
+            let result = serving.as_mut().poll(context);
+            flusher.flush(context);
+            result
+        })
+        .await?;
+    }
+    if let Some(lingering) = flusher.close() {
+        lingering.await;
+    }
+    Ok(())
 }
 
 async fn serve_streams<I, H, F>(
@@ -184,7 +190,7 @@ where
                     streams.push(handler(ServerStream { request, respond, pings: pings.clone() }));
                 }
                 Some(Err(error)) => return Err(error),
-                None => return Ok(()),
+                None => break,
             },
             is_drain = &mut shutdown, if !is_closing => {
                 is_closing = true;
@@ -193,4 +199,8 @@ where
             }
         }
     }
+    // This resets the open streams. A closed one may still have data for a slow application.
+    drop(connection);
+    while streams.next().await.is_some() {}
+    Ok(())
 }
