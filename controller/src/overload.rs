@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 use xds_api::maille::v1::MemoryStatus;
 
+use controller_core::registration::Leases;
 use controller_core::traffic::Traffic;
 use controller_core::util::supervise::Stage;
 use controller_core::util::telemetry::Metrics;
@@ -31,6 +32,7 @@ pub(crate) struct OverloadGuard {
     pub xds: XdsServer,
     pub loads: LoadReportService,
     pub traffic: Traffic,
+    pub leases: Leases,
 }
 
 impl OverloadGuard {
@@ -65,7 +67,7 @@ impl OverloadGuard {
         }
         self.xds.set_stream_limit(decision.stream_limit);
         self.xds.shed(decision.shed);
-        MemoryStatus {
+        let status = MemoryStatus {
             used_bytes: used,
             limit_bytes: limit.unwrap_or(0),
             drops_statistics: decision.drops_statistics,
@@ -73,7 +75,12 @@ impl OverloadGuard {
             limits_streams: decision
                 .stream_limit
                 .is_some_and(|it| streams > it / 10 * 9),
+        };
+        // A host that reconnects to renew its lease competes with every rejected proxy.
+        if status.limits_streams || !handshake_interval(status).is_zero() {
+            self.leases.extend_all();
         }
+        status
     }
 }
 

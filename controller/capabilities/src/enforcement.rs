@@ -13,6 +13,9 @@ use controller_model::{AnyObject, Mesh, MeshMode, Name};
 /// The number of proxies that a message names. The rest are only counted.
 const MAX_NAMES: usize = 10;
 
+/// The warning for a policy that is written while running proxies may lack a stream.
+pub const OVERLOAD_WARNING: &str = "all controllers are near their memory limit and may reject proxies, so it is unknown whether those can enforce the policies; run `maille check`";
+
 /// The connected proxies that cannot enforce every policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LimitedProxies(BTreeSet<(LimitedClient, Name)>);

@@ -40,7 +40,7 @@ use std::fmt;
 pub use auth::unusable as unusable_authentication;
 pub use bypass::{Bypass, BypassFinder, applied_policies, may_change_bypasses};
 pub use dialect::Dialect;
-pub use enforcement::LimitedProxies;
+pub use enforcement::{LimitedProxies, OVERLOAD_WARNING};
 pub use gaps::{can_have_gaps, may_have_gaps};
 pub use limited::{LimitedClient, is_recent_envoy};
 pub use peering::closed_exports::newly_closed_exports;

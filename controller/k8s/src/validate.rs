@@ -16,7 +16,7 @@ use crate::status::writer::AckSource;
 use crate::sync::resource_index::{self, messages};
 use crate::translate::reference_grant::ReferenceGrants;
 use crate::translate::routes::{self, RouteOptions, RouteOutcome};
-use controller_capabilities::{self as capabilities, LimitedProxies};
+use controller_capabilities::{self as capabilities, LimitedProxies, OVERLOAD_WARNING};
 use controller_core::identity::now;
 use controller_model::kinds::fields::metadata::Metadata;
 use controller_model::limits::MAX_OBJECT_BYTES;
@@ -159,6 +159,9 @@ impl ValidationResult {
         let finalized = is_finalizing.then(|| state.finalized());
         let mesh = finalized.as_ref().unwrap_or(state).mesh();
         self.add_warnings(proxies.warnings(&mesh.with_object(object.clone()), &object));
+        if source.may_reject_proxies().await {
+            self.warnings.push(OVERLOAD_WARNING.to_owned());
+        }
     }
 
     fn add_warnings(&mut self, found: Vec<(String, String)>) {

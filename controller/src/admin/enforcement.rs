@@ -12,7 +12,8 @@ use super::objects::documents::WritePlan;
 use super::{Principal, finalization, view};
 use crate::fleet::ClientsBackend;
 use controller_capabilities::{
-    Bypass, BypassFinder, LimitedProxies, can_have_gaps, may_have_gaps, unaccepted_bundle,
+    Bypass, BypassFinder, LimitedProxies, OVERLOAD_WARNING, can_have_gaps, may_have_gaps,
+    unaccepted_bundle,
 };
 use controller_core::identity::now;
 use controller_model::kinds::mesh_settings::DefaultAuthorization;
@@ -223,6 +224,9 @@ impl WritePlan {
         warnings.extend(streams.silent_controllers.iter().map(|controller| {
             format!("controller {controller} did not respond, so it is unknown whether its proxies can enforce the policies; run `maille check` when it is back")
         }));
+        if clients.may_reject_proxies().await {
+            warnings.push(OVERLOAD_WARNING.to_owned());
+        }
         warnings
     }
 }

@@ -118,6 +118,9 @@ impl ClientsBackend for StubBackend {
     async fn limited_proxies(&self) -> ProxiesResponse {
         ProxiesResponse::default()
     }
+    async fn may_reject_proxies(&self) -> bool {
+        false
+    }
     async fn await_live(
         &self,
         _: u64,

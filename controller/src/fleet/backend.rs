@@ -24,6 +24,8 @@ pub(crate) trait ClientsBackend: Debug + Send + Sync + 'static {
     async fn proxies(&self) -> Result<ProxiesResponse, Status>;
     /// Lists at least the connected clients that cannot enforce every policy.
     async fn limited_proxies(&self) -> ProxiesResponse;
+    /// Returns whether all controllers limit their streams, so that running proxies may lack one.
+    async fn may_reject_proxies(&self) -> bool;
     /// Waits until every live client has ACKed a mesh index, one has NACKed it, or the timeout
     /// expires. Lagging clients that the caller may not view are only counted.
     async fn await_live(

@@ -54,6 +54,11 @@ impl ClusterClients {
         self.query(false).await
     }
 
+    /// Returns whether no controller has free capacity, so that running proxies may lack a stream.
+    async fn are_overloaded(&self) -> bool {
+        self.local.xds.limits_streams() && peer_queries::stream_counts(&self.raft).await.is_empty()
+    }
+
     async fn query(&self, limited_only: bool) -> ClusterStreams {
         let mut streams = ClusterStreams {
             proxies: self.local.proxies(limited_only),
@@ -100,6 +105,10 @@ impl AckSource for ClusterClients {
 
     fn limited_proxies(&self) -> BoxFuture<'_, Vec<Proxy>> {
         Box::pin(async { self.query(true).await.proxies })
+    }
+
+    fn may_reject_proxies(&self) -> BoxFuture<'_, bool> {
+        Box::pin(self.are_overloaded())
     }
 }
 
@@ -148,6 +157,10 @@ impl ClientsBackend for ClusterClients {
         }
     }
 
+    async fn may_reject_proxies(&self) -> bool {
+        self.are_overloaded().await
+    }
+
     async fn await_live(
         &self,
         index: u64,
@@ -156,10 +169,13 @@ impl ClientsBackend for ClusterClients {
     ) -> Result<AwaitLiveResponse, Status> {
         let deadline = Instant::now() + timeout;
         loop {
-            let streams = self.all().await;
+            let (streams, are_overloaded) = join(self.all(), self.are_overloaded()).await;
             let state = self.raft.state().borrow().clone();
-            let mut response =
-                convergence::evaluate(state.mesh(), streams.proxies, index, &visible);
+            let mut response = if are_overloaded {
+                convergence::evaluate_overloaded(&state, streams.proxies, index, &visible, now())
+            } else {
+                convergence::evaluate(state.mesh(), streams.proxies, index, &visible)
+            };
             response.silent_controllers = streams.unreachable;
             let rejected = convergence::is_rejected(&response, index);
             if response.behind == 0 || rejected || Instant::now() >= deadline {

@@ -25,6 +25,19 @@ pub(super) fn evaluate(
     summarize(streams, missing, index, visible)
 }
 
+/// Like [`evaluate`], for controllers that reject streams. Every holder of a certificate that is
+/// valid at `now` (Unix seconds) then counts, because it may be a running proxy that they have shed.
+pub(super) fn evaluate_overloaded(
+    state: &State,
+    streams: Vec<Proxy>,
+    index: u64,
+    visible: &dyn Fn(&str) -> bool,
+    now: i64,
+) -> AwaitLiveResponse {
+    let missing = offline(state, &streams, i64::MAX, now);
+    summarize(streams, missing, index, visible)
+}
+
 /// Evaluates convergence on the current roots at `now` (Unix seconds). Offline holders of a valid
 /// certificate count too, because they can reconnect.
 pub(super) fn evaluate_trust(
@@ -33,17 +46,41 @@ pub(super) fn evaluate_trust(
     visible: &dyn Fn(&str) -> bool,
     now: i64,
 ) -> AwaitLiveResponse {
-    let mut offline = disconnected(state.mesh(), &streams);
     // A certificate comes with the roots at issuance, and is backdated by five minutes.
     let changed = state.mesh().roots().iter().map(|root| root.since).max();
-    let holders = certificate_holders(
-        state,
-        streams.iter().chain(&offline),
-        changed.unwrap_or(i64::MIN),
-        now,
-    );
+    let mut missing = offline(state, &streams, changed.unwrap_or(i64::MIN), now);
+    missing.extend(disconnected_grpc_agents(state.mesh(), &streams));
+    summarize(streams, missing, state.mesh().roots_changed_at(), visible)
+}
+
+/// Returns the [`disconnected`] workloads, and the other [`certificate_holders`] without a stream.
+fn offline(state: &State, streams: &[Proxy], issued_by: i64, now: i64) -> Vec<Proxy> {
+    let mut offline = disconnected(state.mesh(), streams);
+    let holders = certificate_holders(state, streams.iter().chain(&offline), issued_by, now);
     offline.extend(holders);
-    summarize(streams, offline, state.mesh().roots_changed_at(), visible)
+    offline
+}
+
+/// Returns the agents that have no stream although their gRPC application has one. Such an
+/// application gets its roots from the agent.
+fn disconnected_grpc_agents(mesh: &Mesh, streams: &[Proxy]) -> Vec<Proxy> {
+    let nodes = |family: &str| -> BTreeSet<&str> {
+        let matching = streams.iter().filter(|it| agent_family(&it.kind) == family);
+        matching.map(|it| it.node.as_str()).collect()
+    };
+    let agent = |node: &&str| {
+        let (namespace, name) = node.split_once('/')?;
+        // An unregistered client need not have an agent.
+        let instance = mesh.instance(&Name::new(namespace, name))?;
+        (instance.mesh() == MeshMode::Grpc).then(|| Proxy {
+            node: (*node).to_owned(),
+            kind: NATIVE_AGENT.to_owned(),
+            spiffe_id: mesh.current_identity(&instance.identity).into_owned(),
+            ..Default::default()
+        })
+    };
+    let (applications, agents) = (nodes(GRPC_AGENTS), nodes(NATIVE_AGENT));
+    applications.difference(&agents).filter_map(agent).collect()
 }
 
 /// Counts the proxies and lists those that lag. A proxy and its agent count as one.
@@ -56,7 +93,8 @@ fn summarize(
     let with_agent = nodes_with_agent(streams.iter().chain(&missing));
     let is_agent =
         |client: &Proxy| client.kind == NATIVE_AGENT && with_agent.contains(&client.node);
-    let clients = streams.iter().filter(|client| !is_agent(client)).count() + missing.len();
+    let all = streams.iter().chain(&missing);
+    let clients = all.filter(|client| !is_agent(client)).count();
     let lagging = streams
         .into_iter()
         .filter(|client| !client.has_acked(index));
@@ -358,6 +396,33 @@ mod tests {
         let offline = ["default/asleep", "pods/host"].map(str::to_owned);
         assert_eq!(behind(since), (3, offline.to_vec()));
         assert_eq!(behind(since + 61), (1, vec![]));
+
+        // Overloaded controllers may have shed any holder, whenever it got its certificate.
+        let streams = vec![stream("default/connected", 9, "")];
+        let response = evaluate_overloaded(&log.state, streams, 9, &|_| true, since + 2);
+        let names = Vec::from_iter(response.laggards.iter().map(|client| &client.node));
+        assert_eq!(names, ["default/asleep", "default/late", "pods/host"]);
+    }
+
+    #[test]
+    fn a_grpc_app_trusts_a_root_only_through_its_agent() {
+        let mut log = TestLog::new();
+        let instance = Instance {
+            mesh: MeshMode::Grpc as i32,
+            ..instance("grpc-1", 1)
+        };
+        log.run(Command::Register(instance)).into_result().unwrap();
+        let agent = stream("default/grpc-1", 9, "");
+        let application = Proxy {
+            kind: "gRPC Go".to_owned(),
+            ..agent.clone()
+        };
+        let counts = |streams: Vec<Proxy>| {
+            let response = evaluate_trust(&log.state, streams, &|_| true, 0);
+            (response.clients, response.behind)
+        };
+        assert_eq!(counts(vec![application.clone()]), (1, 1));
+        assert_eq!(counts(vec![application, agent]), (1, 0));
     }
 
     #[test]

@@ -25,7 +25,10 @@ pub(super) fn limit(root: &Path) -> io::Result<Option<u64>> {
         let (mount, files): (_, &[_]) = match fields.next() {
             // Above `memory.high`, the kernel stalls the process, and Raft with it.
             Some("") => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
-            Some("memory") => ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"]),
+            // Controllers that share a hierarchy each have a link to its mount point.
+            Some(controllers) if controllers.split(',').any(|it| it == "memory") => {
+                ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
+            }
             _ => continue,
         };
         // A container may have its own cgroup mounted at the top, where the path ends too.
@@ -92,5 +95,6 @@ mod tests {
         check(cgroups, &[(top, "9")], Some(9));
         check(cgroups, &[(top, "9223372036854771712")], None);
         check(cgroups, &[], None);
+        check("4:cpu,memory:/a", &[(top, "9")], Some(9));
     }
 }

@@ -60,7 +60,8 @@ pub(super) struct OverloadPolicy {
 
 #[derive(Debug)]
 struct StreamLimit {
-    first: usize,
+    /// The most streams that have fitted.
+    peak: usize,
     current: usize,
     changed: Instant,
 }
@@ -101,10 +102,10 @@ impl OverloadPolicy {
         if percent < DROP_STATISTICS_PERCENT {
             self.stream_limit = None;
         } else if percent >= LIMIT_STREAMS_PERCENT {
-            let first = streams.max(MIN_STREAMS);
+            let peak = streams.max(MIN_STREAMS);
             self.stream_limit.get_or_insert(StreamLimit {
-                first,
-                current: first,
+                peak,
+                current: peak,
                 changed: now,
             });
         }
@@ -113,7 +114,7 @@ impl OverloadPolicy {
             return 0;
         };
         let step = limit.current / STEP_DIVISOR;
-        let is_shedding_useful = limit.current > limit.first / 2 || percent >= CRITICAL_PERCENT;
+        let is_shedding_useful = limit.current > limit.peak / 2 || percent >= CRITICAL_PERCENT;
         if percent >= SHED_PERCENT && is_shedding_useful {
             limit.current = limit
                 .current
@@ -121,6 +122,7 @@ impl OverloadPolicy {
                 .saturating_sub(step)
                 .max(MIN_STREAMS);
         } else if percent < LIMIT_STREAMS_PERCENT {
+            limit.peak = limit.peak.max(streams);
             limit.current = limit.current.max(streams + SPARE_STEPS * step);
         } else {
             return 0;
@@ -185,6 +187,16 @@ mod tests {
             ((1, 88, 100, 550), (true, Some(500), 50)),
             ((2, 88, 100, 500), (true, Some(500), 0)),
             ((3, 94, 100, 500), (true, Some(475), 25)),
+        ]);
+    }
+
+    #[test]
+    fn shedding_pauses_at_half_of_a_limit_that_has_grown() {
+        check(&[
+            ((0, 80, 100, 0), (true, Some(MIN_STREAMS), 0)),
+            ((1, 75, 100, 1_000), (true, Some(1_003), 0)),
+            ((2, 88, 100, 550), (true, Some(500), 50)),
+            ((3, 88, 100, 500), (true, Some(500), 0)),
         ]);
     }
 

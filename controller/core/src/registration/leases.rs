@@ -61,6 +61,11 @@ impl Leases {
         stage.spawn_until_stopped("leases", run(self.clone(), consensus, author));
     }
 
+    /// Gives every instance a full lease, because this controller may not receive its renewals.
+    pub fn extend_all(&self) {
+        self.table().extend_all();
+    }
+
     fn table(&self) -> MutexGuard<'_, LeaseTable> {
         self.inner.table.lock()
     }

@@ -43,6 +43,8 @@ pub(super) struct LeaseTable {
     /// When the mass-expiry guard started to retain leases.
     retained_since: Option<Instant>,
     last_check: Option<Instant>,
+    /// Whether the next check gives every instance a full lease.
+    is_extension_due: bool,
 }
 
 impl LeaseTable {
@@ -55,6 +57,11 @@ impl LeaseTable {
         self.expires_at.contains_key(lease)
     }
 
+    /// Makes the next check give every instance a full lease.
+    pub(super) fn extend_all(&mut self) {
+        self.is_extension_due = true;
+    }
+
     /// Resets the table after a leadership change.
     pub(super) fn clear(&mut self) {
         *self = Self::default();
@@ -63,7 +70,8 @@ impl LeaseTable {
     /// Syncs the table with the mesh and returns the leases that have expired at `now`.
     pub(super) fn expire(&mut self, mesh: &Mesh, now: Instant) -> ExpiredLeases {
         let gap = self.last_check.map(|last| now.duration_since(last));
-        if gap.is_some_and(|gap| gap > STALL_THRESHOLD) {
+        let has_stalled = gap.is_some_and(|gap| gap > STALL_THRESHOLD);
+        if std::mem::take(&mut self.is_extension_due) || has_stalled {
             for deadline in self.expires_at.values_mut() {
                 *deadline = now + LEASE_TTL;
             }

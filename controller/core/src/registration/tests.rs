@@ -651,6 +651,20 @@ fn new_leader_or_stalled_process_grants_a_full_lease() {
 }
 
 #[test]
+fn an_extension_grants_one_full_lease() {
+    let (consensus, start) = (mesh_with(2), Instant::now());
+    let mut table = LeaseTable::default();
+    let run = |table: &mut LeaseTable, from: u64, seconds: u64| {
+        let from = start + Duration::from_secs(from);
+        simulate(table, &consensus, from, seconds, |_| false).0
+    };
+    assert_eq!(run(&mut table, 0, 14), 0);
+    table.extend_all();
+    assert_eq!(run(&mut table, 15, 14), 0);
+    assert_eq!(run(&mut table, 30, 0), 2);
+}
+
+#[test]
 fn pods_have_no_leases() {
     let consensus = FakeConsensus::new();
     let pod = |number: u64| Instance {

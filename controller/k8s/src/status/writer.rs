@@ -43,6 +43,10 @@ pub trait AckSource: std::fmt::Debug + Send + Sync {
     fn limited_proxies(&self) -> BoxFuture<'_, Vec<Proxy>> {
         self.proxies()
     }
+    /// Returns whether all controllers limit their streams, so that running proxies may lack one.
+    fn may_reject_proxies(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { false })
+    }
 }
 
 /// A resource and its desired status.

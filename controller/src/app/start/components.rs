@@ -134,6 +134,7 @@ impl AppContext {
             xds: xds.clone(),
             loads: loads.clone(),
             traffic: traffic.clone(),
+            leases: leases.clone(),
         };
         let ready = self.ready.clone();
         let local = LocalClients {

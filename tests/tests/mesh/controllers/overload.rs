@@ -7,11 +7,14 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use maille_tests::check::Checker;
 use maille_tests::cluster::{Cluster, Controller};
+use maille_tests::mesh::{Mesh, NAMESPACE, object, service};
 use maille_tests::simulation::{SimulatedApiServer, SimulatedFleet, Topology, unix_millis};
-use maille_tests::{proc_stats, wait};
+use maille_tests::{identity, proc_stats, wait};
 use serde_json::json;
+use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(240);
+const TWO_LEASES: Duration = Duration::from_secs(30);
 /// The memory that each controller gets beyond its size without proxies.
 const SPARE_BYTES: u64 = 36 << 20;
 /// About 550 fit.
@@ -78,6 +81,41 @@ async fn await_total(cluster: &Cluster, gauge: &str, expected: u32) -> anyhow::R
 
 mod full_tier {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_overloaded_controller_counts_on_no_absent_proxy() -> anyhow::Result<()> {
+        let mut mesh = Mesh::start("http", &[]).await?;
+        identity::obtain(&mesh.cluster, NAMESPACE, "shed").await?;
+        let (cluster, controller) = (&mesh.cluster, &mesh.cluster.controllers[0]);
+        cluster
+            .apply(&service("api", "api", "http").to_string())
+            .await?;
+        let apply = async |requests: u32| {
+            let limit = json!({"targetRef": {"name": "api"}, "total": {"requests": requests}});
+            let policy = object("RateLimitPolicy", "api", &limit);
+            cluster
+                .cli_with_file(&["apply", "--wait=3s"], &policy)
+                .await
+        };
+        let output = apply(8).await?;
+        ensure!(output.code == Some(0), "{output:?}");
+
+        // Only later allocations are charged to the cgroup, so the kernel kills nothing.
+        let cgroup = MemoryCgroup::confine(controller)?;
+        cgroup.set_limit(proc_stats::anonymous(controller.pid()?)? << 10)?;
+        await_total(cluster, "memory_pressure", 1).await?;
+        let output = apply(9).await?;
+        let words = ["may reject proxies", "shop/shed (not connected"];
+        let is_reported = words.iter().all(|it| output.stderr.contains(it));
+        ensure!(output.code != Some(0) && is_reported, "{output:?}");
+
+        let sidecar = mesh.caller.process.take();
+        sidecar.context("no sidecar")?.kill().await?;
+        let expired = timeout(TWO_LEASES, await_total(cluster, "mesh_instances", 0)).await;
+        ensure!(expired.is_err(), "the lease has expired");
+        cgroup.set_limit(1 << 30)?;
+        await_total(cluster, "mesh_instances", 0).await
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn overload_does_not_cascade() -> anyhow::Result<()> {

@@ -282,7 +282,7 @@ fn memory(controllers: &[ControllerHealth]) -> Finding {
         |it| it.health.memory.is_none(),
         "reported no memory use",
     );
-    let problem = "keeps no statistics, and serves no taps or shares of mesh-wide rate limits";
+    let problem = "keeps no statistics, and serves no taps";
     let finding = report(&matching(|it| it.drops_statistics), problem);
     finding.or_warning().unknown_if(gap.as_deref())
 }
