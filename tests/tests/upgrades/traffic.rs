@@ -8,6 +8,7 @@ use maille_tests::application::Application;
 use maille_tests::binaries::{Binaries, Release};
 use maille_tests::cluster::Cluster;
 use maille_tests::mesh::{self, NAMESPACE, object, service};
+use maille_tests::process::Process;
 use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use maille_tests::{ports, wait};
 use serde_json::{Value, json};
@@ -83,7 +84,11 @@ async fn upgrade_and_roll_back(release: Release) -> anyhow::Result<()> {
         .filter_map(|item| item.as_ref().err())
         .collect();
     eprintln!("{} requests, {} failed", outcomes.len(), failures.len());
-    ensure!(failures.is_empty(), "{failures:#?}");
+    ensure!(
+        failures.is_empty(),
+        "{failures:#?}\n{}",
+        mesh.describe_clients()
+    );
     let handled = mesh.handled() - handled;
     ensure!(handled == outcomes.len() as u64, "{handled} were handled");
 
@@ -218,6 +223,29 @@ impl RunningMesh {
             wait::ensure(self.handled() >= target, self.handled())
         })
         .await
+    }
+
+    /// Returns the listeners of each client, and the warnings in its log.
+    fn describe_clients(&self) -> String {
+        let mut lines = Vec::new();
+        for (client, listeners) in self
+            .clients
+            .iter()
+            .zip(self.listeners.chunks(SERVICES.len()))
+        {
+            lines.push(format!("{}: {SERVICES:?} at {listeners:?}", client.node()));
+            let log = client
+                .process
+                .as_ref()
+                .map(Process::log)
+                .unwrap_or_default();
+            lines.extend(
+                log.lines()
+                    .filter(|it| it.contains("WARN"))
+                    .map(str::to_owned),
+            );
+        }
+        lines.join("\n")
     }
 
     /// The number of requests that reached an application.
