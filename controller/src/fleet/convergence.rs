@@ -26,7 +26,7 @@ pub(super) fn evaluate(
 }
 
 /// Like [`evaluate`], for controllers that reject streams. Every holder of a certificate that is
-/// valid at `now` (Unix seconds) then counts, because it may be a running proxy that they have shed.
+/// valid at `now` (Unix seconds) then counts, because it may be a proxy that they have shed.
 pub(super) fn evaluate_overloaded(
     state: &State,
     streams: Vec<Proxy>,
