@@ -28,8 +28,17 @@ impl Release {
         version: "0.3.0",
         level: 3,
     };
+    pub const V0_4_0: Release = Release {
+        version: "0.4.0",
+        level: 4,
+    };
     /// Every release, oldest first.
-    pub const ALL: [Release; 3] = [Release::V0_1_0, Release::V0_2_0, Release::V0_3_0];
+    pub const ALL: [Release; 4] = [
+        Release::V0_1_0,
+        Release::V0_2_0,
+        Release::V0_3_0,
+        Release::V0_4_0,
+    ];
     /// The newest release.
     pub const LAST: Release = Release::ALL[Release::ALL.len() - 1];
 

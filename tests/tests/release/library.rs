@@ -5,6 +5,7 @@
 
 mod v0_2_0;
 mod v0_3_0;
+mod v0_4_0;
 
 use xds_api::envoy::config::cluster::v3::Cluster;
 use xds_api::type_url::TypeUrl;

@@ -21,6 +21,11 @@ async fn controllers_of_0_3_0_are_checked_and_named_as_older() -> anyhow::Result
     check_upgrade(Release::V0_3_0).await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn controllers_of_0_4_0_are_checked_and_named_as_older() -> anyhow::Result<()> {
+    check_upgrade(Release::V0_4_0).await
+}
+
 async fn check_upgrade(release: Release) -> anyhow::Result<()> {
     let mut cluster = released_cluster(release).await?;
     let check = Checker::for_hosts(&cluster);

@@ -38,6 +38,11 @@ async fn upgrading_the_controllers_from_0_3_0_sends_no_configuration() -> anyhow
     upgrade_controllers(Release::V0_3_0).await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn upgrading_the_controllers_from_0_4_0_sends_no_configuration() -> anyhow::Result<()> {
+    upgrade_controllers(Release::V0_4_0).await
+}
+
 async fn upgrade_controllers(release: Release) -> anyhow::Result<()> {
     let mut cluster = released_cluster(release).await?;
     let app = service("app", "app", "http").to_string();

@@ -137,7 +137,8 @@ async fn controllers_of_0_2_0_neither_finalize_nor_check_enforcement() -> anyhow
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_command_needs_every_controller_to_be_upgraded_and_running() -> anyhow::Result<()> {
-    let mut cluster = released_cluster(Release::LAST).await?;
+    // The last release whose finalization begins protections, about which the checks warn.
+    let mut cluster = released_cluster(Release::V0_3_0).await?;
     replace(&mut cluster, 1, Binaries::get()).await?;
     replace(&mut cluster, 2, Binaries::get()).await?;
     let last = cluster.controllers[0].name.clone();

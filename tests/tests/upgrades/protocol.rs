@@ -61,6 +61,11 @@ async fn a_sidecar_of_0_3_0_is_sent_nothing_that_it_does_not_understand() -> any
     call_each_other(Release::V0_3_0).await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sidecar_of_0_4_0_is_sent_nothing_that_it_does_not_understand() -> anyhow::Result<()> {
+    call_each_other(Release::V0_4_0).await
+}
+
 async fn call_each_other(release: Release) -> anyhow::Result<()> {
     let (old, new) = (&Binaries::released(release), Binaries::get());
     let cluster = Cluster::bootstrap(1).await?;

@@ -60,6 +60,12 @@ async fn an_upgrade_from_0_3_0_and_a_rollback_lose_no_request_and_no_object() ->
     upgrade_and_roll_back(Release::V0_3_0).await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upgrade_from_0_4_0_and_a_rollback_lose_no_request_and_no_object() -> anyhow::Result<()>
+{
+    upgrade_and_roll_back(Release::V0_4_0).await
+}
+
 async fn upgrade_and_roll_back(release: Release) -> anyhow::Result<()> {
     let (old, new) = (&Binaries::released(release), Binaries::get());
     let mut mesh = RunningMesh::start(release).await?;

@@ -46,6 +46,8 @@ const COMMANDS: &[&str] = &[
     "tap workload/caller -n shop --path /orders --limit 1",
     "top -n shop --duration 2s",
     "diff -f CHANGE",
+    "why --from shop/caller http://app.shop/",
+    "why --from shop/caller http://guarded.shop/admin --expect allow",
     "apply -f CHANGE --dry-run",
     "apply -f CHANGE --staged 50%,100%",
     "delete -f CHANGE --wait",
@@ -74,6 +76,8 @@ const COMMANDS: &[&str] = &[
     "migrate linkerd -f LINKERD",
     "snapshot save BACKUP",
     "snapshot inspect BACKUP",
+    "snapshot backup DIRECTORY",
+    "bug-report REPORT --address ADMIN --config-dir DIRECTORY",
 ];
 /// Command lines that run next, once with the objects of each release.
 const OBJECT_COMMANDS: &[&str] = &[
@@ -101,12 +105,14 @@ async fn no_json_key_or_metric_is_gone() -> anyhow::Result<()> {
         add_metrics(&mut metrics, server.sidecar.metrics).await?;
     }
     add_metrics(&mut metrics, running.gateway.metrics).await?;
-    check("json", &json_keys(&running).await?)?;
+    let mut keys = json_keys(&running).await?;
 
     let agent = SidecarSpec::client(NAMESPACE, "agent").with_kind(SidecarKind::Grpc);
     let agent = Sidecar::start(&mesh.cluster, agent).await?;
     add_metrics(&mut metrics, agent.metrics).await?;
     add_controller_metrics(&mut metrics, &mesh.cluster).await?;
+    add_rotation_keys(&mut keys, &mesh.cluster).await?;
+    check("json", &keys)?;
     add_kubernetes_metrics(&mut metrics).await?;
     add_documented_metrics(&mut metrics)?;
     check("metrics", &metrics)
@@ -129,6 +135,7 @@ async fn json_keys(running: &RunningMesh) -> anyhow::Result<Lines> {
     std::fs::write(&change, mesh::policy("rpc", &json!({"timeout": "5s"})))?;
     let ingress = mesh.cluster.path().join("ingress.yaml");
     std::fs::write(&ingress, INGRESS)?;
+    let directory = tempfile::tempdir()?;
     let (mut lines, mut token) = (Lines::new(), String::new());
     let with =
         |commands: &'static [&str], release| commands.iter().map(move |line| (line, release));
@@ -143,10 +150,12 @@ async fn json_keys(running: &RunningMesh) -> anyhow::Result<Lines> {
             "ADMIN" => mesh.caller.admin.to_string(),
             "BACKUP" => mesh.cluster.path().join("backup").display().to_string(),
             "CHANGE" => change.display().to_string(),
+            "DIRECTORY" => directory.path().display().to_string(),
             "GATEWAY" => running.gateway.admin.to_string(),
             "INGRESS" => ingress.display().to_string(),
             "LINKERD" => repository(LINKERD).display().to_string(),
             "OBJECTS" => release.recording("objects.yaml").display().to_string(),
+            "REPORT" => directory.path().join("report.tar.gz").display().to_string(),
             "TOKEN" => token.clone(),
             other => other.to_owned(),
         };
@@ -168,6 +177,15 @@ async fn json_keys(running: &RunningMesh) -> anyhow::Result<Lines> {
         }
     }
     Ok(lines)
+}
+
+/// Rotates the cluster's secrets, after which the test's own admin client no longer works.
+async fn add_rotation_keys(lines: &mut Lines, cluster: &Cluster) -> anyhow::Result<()> {
+    let output = cluster.cli(&["ca", "rotate-secrets", "-ojson"]).await?;
+    ensure!(output.code == Some(0), "{output:?}");
+    let value = serde_json::from_str(&output.stdout)?;
+    add_key_paths(lines, "ca rotate-secrets: ", &value);
+    Ok(())
 }
 
 /// Leaves a rollout at its first stage, which no command does.
