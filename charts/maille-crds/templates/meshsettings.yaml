@@ -124,7 +124,7 @@ spec:
                         type: string
                     type: object
                   connectTimeout:
-                    description: "The timeout for the TCP connection and the handshake. Default: 1s."
+                    description: "The timeout for the TCP connection and the handshake, in every attempt. If it is unset, Maille's proxy waits 10s when it has no other endpoint to try. Default: 1s."
                     pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
                     type: string
                   ejection:

@@ -52,7 +52,7 @@ spec:
           spec:
             properties:
               connectTimeout:
-                description: "The timeout for a TCP connection to the other mesh, and for its handshake. A longer timeout of a TrafficPolicy takes precedence. Default: 2s."
+                description: "The timeout for a TCP connection to the other mesh, and for its handshake. A longer timeout of a TrafficPolicy takes precedence. If both are unset, a proxy waits 10s when it has no other endpoint to try. Default: 2s."
                 pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
                 type: string
               controllers:

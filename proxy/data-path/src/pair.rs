@@ -448,6 +448,7 @@ pub(crate) fn client_snapshot(
         service: "api".into(),
         port: 80,
         connect_timeout: Duration::from_secs(5),
+        last_connect_timeout: Duration::from_secs(5),
         balancing: Balancing::PeakEwma,
         outlier: None,
         limits: ClusterLimits::default(),

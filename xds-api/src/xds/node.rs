@@ -20,7 +20,7 @@ pub const GRPC_AGENTS: &str = "gRPC";
 
 /// The highest feature level that this version supports. A native client reports it, and receives
 /// no configuration that needs a higher one.
-pub const LEVEL: u32 = 4;
+pub const LEVEL: u32 = 5;
 
 /// The feature level from which the protections of 0.4.0 change what proxies receive, and from
 /// which `maille check` fails for a gap in them. Below it, `check` only warns.

@@ -56,7 +56,8 @@ pub struct PeeringSpec {
     #[schemars(extend("format" = StringFormat::Label))]
     pub import_namespaces: Vec<String>,
     /// The timeout for a TCP connection to the other mesh, and for its handshake. A longer timeout
-    /// of a TrafficPolicy takes precedence. Default: 2s.
+    /// of a TrafficPolicy takes precedence. If both are unset, a proxy waits 10s when it has no
+    /// other endpoint to try. Default: 2s.
     #[serde(default, skip_serializing_if = "is_default")]
     pub connect_timeout: Option<Duration>,
     /// How long the imports remain while the link between the controllers is down. Default: for

@@ -8,6 +8,8 @@ use super::{Duration, StringFormat, authorization_policy::TargetRef, is_default,
 
 /// The feature level of `slowStart`, and of session affinity that outlasts a new endpoint.
 pub const BALANCING_LEVEL: u32 = 4;
+/// The feature level from which proxies can tell a default `connectTimeout` from a configured one.
+pub const LAST_CONNECT_LEVEL: u32 = 5;
 
 /// Configures how clients call a Service: load balancing, retries, timeouts, outlier detection and
 /// circuit breaking. Unset fields come from `MeshSettings.spec.defaults`. A policy for one port
@@ -29,7 +31,8 @@ pub struct TrafficPolicySpec {
     /// `0s` disables the timeout.
     #[serde(default, skip_serializing_if = "is_default")]
     pub timeout: Option<Duration>,
-    /// The timeout for the TCP connection and the handshake. Default: 1s.
+    /// The timeout for the TCP connection and the handshake, in every attempt. If it is unset,
+    /// Maille's proxy waits 10s when it has no other endpoint to try. Default: 1s.
     #[serde(default, skip_serializing_if = "is_default")]
     pub connect_timeout: Option<Duration>,
     /// Outlier detection: temporarily ejects failing endpoints from load balancing. Default: off.

@@ -21,6 +21,7 @@ use controller_model::{Command, Instance, Kind, ObjectKey, Observe, ObservedObje
 
 mod auth;
 mod cached;
+mod connect_timeouts;
 mod declared;
 mod egress;
 mod exposure;

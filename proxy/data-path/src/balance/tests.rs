@@ -47,6 +47,7 @@ fn cluster(balancing: Balancing) -> Cluster {
         service: "api".into(),
         port: 80,
         connect_timeout: SECOND,
+        last_connect_timeout: SECOND,
         balancing,
         outlier: Some(OutlierConfig {
             consecutive_5xx: 3,

@@ -124,6 +124,10 @@ pub struct Cluster {
     /// Applies separately to the TCP connection and the TLS handshake.
     #[serde(serialize_with = "readable")]
     pub connect_timeout: Duration,
+    /// The timeout of an attempt after which no other endpoint would be tried. It equals
+    /// `connect_timeout` if the user has set that, and below feature level 5.
+    #[serde(serialize_with = "readable")]
+    pub last_connect_timeout: Duration,
     /// The load balancing algorithm.
     #[serde(flatten)]
     pub balancing: Balancing,
@@ -187,6 +191,8 @@ pub struct MeshAddress {
 pub struct RemoteRoute {
     /// The lower bound on the cluster's connect timeout.
     pub connect_timeout: Duration,
+    /// Whether the Peering sets no connect timeout. False below feature level 5.
+    pub is_timeout_default: bool,
     /// The gateways to dial in place of the endpoint. Empty on a flat network.
     pub gateways: Vec<HostPort>,
     /// The labels of the server name that select the endpoint at a gateway.

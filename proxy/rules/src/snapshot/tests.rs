@@ -18,6 +18,7 @@ fn a_cluster_shows_its_hash_key_and_outlier_detection() {
         service: "api".into(),
         port: 80,
         connect_timeout: Duration::from_millis(1_500),
+        last_connect_timeout: Duration::from_secs(10),
         balancing: Balancing::RingHash(HashKey::Header(http::header::COOKIE)),
         outlier: Some(OutlierConfig {
             consecutive_5xx: 5,

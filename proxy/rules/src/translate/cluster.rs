@@ -33,6 +33,12 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Cluster, Validat
     if connect_timeout.is_zero() {
         return invalid("connect_timeout", "must be greater than zero");
     }
+    let last = destination.last_connect_timeout.as_ref();
+    let last_connect_timeout =
+        optional_duration("last_connect_timeout", last)?.unwrap_or(connect_timeout);
+    if last_connect_timeout < connect_timeout {
+        return invalid("last_connect_timeout", "must be at least connect_timeout");
+    }
     if envoy::cluster::LbPolicy::try_from(cluster.lb_policy).is_err() {
         return invalid("lb_policy", format!("unknown value {}", cluster.lb_policy));
     }
@@ -59,6 +65,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Cluster, Validat
         service: destination.service.into(),
         port: port("port", destination.port)?,
         connect_timeout,
+        last_connect_timeout,
         outlier: outlier.within("outlier_detection")?,
         limits,
         external,

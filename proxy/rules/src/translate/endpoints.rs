@@ -122,6 +122,7 @@ fn remote_route(proto: &v1::RemoteEndpoint) -> Result<RemoteRoute, ValidationErr
     let gateways = proto.gateways.iter().enumerate().map(gateway);
     Ok(RemoteRoute {
         connect_timeout: Duration::from_millis(proto.connect_timeout_millis.into()),
+        is_timeout_default: proto.is_timeout_default,
         gateways: gateways.collect::<Result<_, _>>()?,
         server_name_prefix: proto.server_name_prefix.clone(),
         gateway_epoch: proto.gateway_epoch,

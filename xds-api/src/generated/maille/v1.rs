@@ -2087,6 +2087,12 @@ pub struct Destination {
     pub affinity_timeout: ::core::option::Option<
         super::super::google::protobuf::Duration,
     >,
+    /// Replaces the cluster's `connect_timeout` for an attempt after which no other endpoint would be
+    /// tried. Absent if the user has set `connectTimeout`. From feature level 5.
+    #[prost(message, optional, tag = "11")]
+    pub last_connect_timeout: ::core::option::Option<
+        super::super::google::protobuf::Duration,
+    >,
 }
 impl ::prost::Name for Destination {
     const NAME: &'static str = "Destination";
@@ -2221,6 +2227,9 @@ pub struct RemoteEndpoint {
     /// When this changes, the proxy replaces its connections, because a gateway may be draining.
     #[prost(fixed64, tag = "5")]
     pub gateway_epoch: u64,
+    /// Whether the Peering sets no `connectTimeout`. From feature level 5.
+    #[prost(bool, tag = "6")]
+    pub is_timeout_default: bool,
 }
 impl ::prost::Name for RemoteEndpoint {
     const NAME: &'static str = "RemoteEndpoint";

@@ -71,6 +71,7 @@ pub(super) fn eds_cluster(
         port: u32::from(port.port),
         balancer: balancer(&policy.balancer) as i32,
         hash_header: hash_header(&policy.balancer),
+        last_connect_timeout: policy.last_connect_timeout.map(duration),
         ..extras
     };
     let cluster = Cluster {

@@ -14,6 +14,7 @@ use crate::translate::messages::{locality, metadata};
 use crate::translate::upstream::{endpoint_at, policy::PortPolicy};
 use controller_model::Mesh;
 use controller_model::kinds::peering::PEERING_LEVEL;
+use controller_model::kinds::traffic_policy::LAST_CONNECT_LEVEL;
 use controller_model::peering::{PeeredMesh, imported_name};
 
 /// An import has no preferred mesh.
@@ -41,7 +42,7 @@ pub(super) fn endpoints(mesh: &Mesh, port: &ServicePortRef) -> Vec<LocalityLbEnd
         let exported = ServicePortRef { service, port };
         for endpoint in &remote.export.endpoints {
             let group = localities.entry(&endpoint.locality).or_default();
-            group.extend(lb_endpoint(remote.mesh, &exported, endpoint, rank));
+            group.extend(lb_endpoint(mesh, remote.mesh, &exported, endpoint, rank));
         }
     }
     let groups = localities.into_iter();
@@ -72,6 +73,7 @@ pub(super) fn adjust_ejection(mesh: &Mesh, port: &ServicePortRef, policy: &mut P
 }
 
 fn lb_endpoint(
+    mesh: &Mesh,
     peered: PeeredMesh<'_>,
     exported: &ServicePortRef,
     endpoint: &ExportedEndpoint,
@@ -86,6 +88,7 @@ fn lb_endpoint(
             .as_millis()
             .try_into()
             .unwrap_or(u32::MAX),
+        is_timeout_default: spec.connect_timeout.is_none() && mesh.level() >= LAST_CONNECT_LEVEL,
         gateways: spec.gateways.clone(),
         ..RemoteEndpoint::default()
     };

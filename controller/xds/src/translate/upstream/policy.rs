@@ -3,12 +3,17 @@
 use crate::names::ServicePortRef;
 use controller_model::Mesh;
 use controller_model::kinds::DEFAULT_AFFINITY_SECONDS;
-use controller_model::kinds::traffic_policy::{Algorithm, Balancer, Ejection, Limits, Retries};
+use controller_model::kinds::traffic_policy::{
+    Algorithm, Balancer, Ejection, LAST_CONNECT_LEVEL, Limits, Retries,
+};
 use controller_model::kinds::{Duration, SessionAffinity, TrafficPolicySpec};
 
 /// Default timeout for connect plus handshake: far above any normal round trip, and well below
 /// typical client timeouts.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The default when no other endpoint is left to try, so that giving up would fail the request. It
+/// covers the retransmissions of a SYN after 1, 3 and 7 s.
+const LAST_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The effective traffic settings of one port.
 #[derive(Debug, Default)]
@@ -19,6 +24,8 @@ pub(crate) struct PortPolicy {
     pub(crate) retries: Option<Retries>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) connect_timeout: Duration,
+    /// Set if the native proxy's last attempt may outlast `connect_timeout`.
+    pub(crate) last_connect_timeout: Option<Duration>,
     pub(crate) ejection: Option<Ejection>,
     pub(crate) limits: Limits,
 }
@@ -38,6 +45,8 @@ pub(crate) fn policy(mesh: &Mesh, port: &ServicePortRef) -> PortPolicy {
         ..Balancer::default()
     });
     let balancer = configured.balancer.or(by_client).or(defaults.balancer);
+    let connect_timeout = configured.connect_timeout.or(defaults.connect_timeout);
+    let extends_last_attempt = connect_timeout.is_none() && mesh.level() >= LAST_CONNECT_LEVEL;
     PortPolicy {
         balancer: balancer.unwrap_or_default(),
         affinity_timeout,
@@ -45,10 +54,8 @@ pub(crate) fn policy(mesh: &Mesh, port: &ServicePortRef) -> PortPolicy {
         // default.
         retries: configured.retries.or(defaults.retries),
         timeout: configured.timeout.or(defaults.timeout),
-        connect_timeout: configured
-            .connect_timeout
-            .or(defaults.connect_timeout)
-            .unwrap_or(CONNECT_TIMEOUT),
+        connect_timeout: connect_timeout.unwrap_or(CONNECT_TIMEOUT),
+        last_connect_timeout: extends_last_attempt.then_some(LAST_CONNECT_TIMEOUT),
         ejection: ejection.filter(|ejection| ejection.consecutive_errors > 0),
         limits: configured.limits.or(defaults.limits).unwrap_or_default(),
     }

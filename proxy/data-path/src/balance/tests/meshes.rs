@@ -8,6 +8,7 @@ const REMOTE: u16 = 11;
 fn balancers() -> [Balancer<()>; 2] {
     let route = RemoteRoute {
         connect_timeout: SECOND,
+        is_timeout_default: false,
         gateways: Vec::new(),
         server_name_prefix: String::new(),
         gateway_epoch: 0,

@@ -29,6 +29,7 @@ fn translates_every_field() {
         is_http2: true,
         slow_start: Some(seconds(30)),
         affinity_timeout: Some(seconds(60)),
+        last_connect_timeout: Some(seconds(10)),
     });
     message.outlier_detection = Some(cds::OutlierDetection {
         consecutive_5xx: number(7),
@@ -89,6 +90,15 @@ fn translates_every_field() {
         (12.5, 4)
     );
     assert_eq!(found.connect_timeout, Duration::from_secs(5));
+    assert_eq!(found.last_connect_timeout, Duration::from_secs(10));
+}
+
+#[test]
+fn the_connect_timeout_covers_the_last_attempt_unless_that_has_its_own() {
+    let ResourceValue::Cluster(found) = read(PORT, &cluster(PORT)).unwrap() else {
+        panic!("no cluster");
+    };
+    assert_eq!(found.last_connect_timeout, found.connect_timeout);
 }
 
 #[test]
