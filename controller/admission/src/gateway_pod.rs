@@ -17,12 +17,14 @@ use controller_model::kinds::gateway::parameters::ContainerResources;
 
 /// The settings that a Gateway's annotations may change. Images and user IDs are not among them,
 /// because the permission to create a Gateway must not include running arbitrary pods.
-const GATEWAY_SETTINGS: [&str; 5] = [
+const GATEWAY_SETTINGS: [&str; 7] = [
     "access-log",
+    "http-unreachable-timeout",
     "proxy-log-format",
     "proxy-log-level",
     "proxy-workers",
     "shutdown-grace-period",
+    "tcp-dead-peer-timeout",
 ];
 /// The fields of a sidecar's configuration that also apply to a gateway.
 const GATEWAY_FIELDS: [&str; 4] = ["drainTimeout", "log", "logFormat", "workers"];
@@ -106,7 +108,7 @@ fn gateway_settings(
     settings
         .proxy
         .retain(|field, _| GATEWAY_FIELDS.contains(field));
-    settings.native_only = Default::default();
+    settings.native_only.retain(&GATEWAY_SETTINGS);
     settings.wait_before_exit = 0;
     // Selects the proxy's own drain delay, instead of that of a classic sidecar.
     settings.native_sidecar = true;

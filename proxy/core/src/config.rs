@@ -28,7 +28,7 @@ pub use node::NodeProxyConfig;
 pub use pod::PodConfig;
 pub use probes::{ContainerProbe, HttpGetAction, ProbeAction, ProbeKind, ProbeScheme};
 pub use proxy_rules::host_port::HostPort;
-pub use traffic::{ClientAddress, HttpLimits};
+pub use traffic::{ClientAddress, HttpLimits, TcpLimits};
 pub use users::UidSet;
 pub use values::{DnsLabel, DnsSubdomain, Egress, LogFormat, ProtocolSetting, Redirection};
 pub use workload::{PortConfig, WorkloadConfig};
@@ -98,6 +98,8 @@ pub struct Config {
     pub resolvers: Vec<SocketAddr>,
     /// Limits on HTTP messages and streams.
     pub http: HttpLimits,
+    /// Limits on TCP connections.
+    pub tcp: TcpLimits,
     /// How the application learns the address of its client.
     pub client_address: ClientAddress,
     /// The number of data path threads.
@@ -226,6 +228,7 @@ fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
     let redirection = fields.keyword("redirection").unwrap_or_default();
     let resolvers = read_resolvers(&mut fields, "resolvers");
     let http = HttpLimits::read(fields.mapping("http"));
+    let tcp = TcpLimits::read(fields.mapping("tcp"));
     let client_address = ClientAddress::read(fields.mapping("clientAddress"));
     let workers = fields.number("workers", WORKERS).unwrap_or(1);
     let drain_timeout = fields.duration("drainTimeout", DRAIN_TIMEOUT);
@@ -280,6 +283,7 @@ fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
         redirection,
         resolvers: resolvers.clone(),
         http,
+        tcp,
         client_address: client_address.clone(),
         workers,
         drain_timeout,

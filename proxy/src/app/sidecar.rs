@@ -12,6 +12,7 @@ use proxy_core::config::ProxyConfig;
 use proxy_core::telemetry::logging::LogLevel;
 use proxy_core::util::drain::Drain;
 use proxy_core::util::handover::Handover;
+use proxy_core::util::net;
 use proxy_core::util::supervise::{Readiness, ReadinessGuard};
 use proxy_rules::snapshot::DestinationResolver;
 use std::time::Duration;
@@ -54,6 +55,12 @@ pub(super) fn start(
     let registration = components
         .registration
         .wait_for("the workload's registration");
+    if let Some(timeout) = components.config.tcp.shortened_dead_peer_timeout() {
+        let sweep = net::close_dead_peers(timeout);
+        components
+            .tasks
+            .spawn_vital_until_stopped("dead peers", sweep);
+    }
     let drain = Drain::default();
     let mut listeners = Vec::new();
     for (workload, conditions) in components.workloads.iter().zip(conditions) {

@@ -5,6 +5,7 @@ mod by_address;
 mod combinations;
 mod full_tier;
 mod links;
+mod lost_peers;
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -2,8 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use serde_json::{Map, Value, json};
+
+use super::values::bounded_duration;
 
 /// The setting that makes the sidecar connect to the application from the client's address.
 pub(crate) const PRESERVE_SOURCE: &str = "preserve-source-ports";
@@ -42,6 +45,11 @@ impl NativeSettings {
         Ok(())
     }
 
+    /// Removes all settings but these.
+    pub(crate) fn retain(&mut self, names: &[&str]) {
+        self.0.retain(|name, _| names.contains(name));
+    }
+
     pub(crate) fn names(&self) -> impl Iterator<Item = &'static str> {
         self.0.keys().copied()
     }
@@ -68,6 +76,16 @@ pub(super) fn number(text: &str, range: RangeInclusive<u32>) -> Result<Value, St
     let (first, last) = range.into_inner();
     let error = || format!("`{text}` is not a number from {first} to {last}");
     number.map(Value::from).ok_or_else(error)
+}
+
+/// Parses a duration in `range`.
+pub(super) fn duration(text: &str, range: RangeInclusive<Duration>) -> Result<Value, String> {
+    let (min, max) = range.into_inner();
+    let duration = bounded_duration(text, max)?;
+    if duration < min {
+        return Err(format!("`{text}` is too short; use at least `{min:?}`"));
+    }
+    Ok(json!(format!("{}ms", duration.as_millis())))
 }
 
 /// Parses a comma-separated list of single ports.

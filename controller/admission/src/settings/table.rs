@@ -7,7 +7,7 @@ use serde_json::json;
 use xds_api::other_meshes::linkerd;
 
 use super::SidecarSettings;
-use super::native::{PRESERVE_SOURCE, number, port_list};
+use super::native::{PRESERVE_SOURCE, duration, number, port_list};
 use super::values::{
     bounded_duration, id, image, networks, one_of, ports, quantity, seconds, toggle,
 };
@@ -19,6 +19,9 @@ const MAX_DRAIN_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The proxy's limits for `workloadApi.lifetime`.
 const WORKLOAD_API_LIFETIME: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(60)..=Duration::from_secs(48 * 3_600);
+/// The proxy's limits for `http.unreachableTimeout` and `tcp.deadPeerTimeout`.
+const PEER_TIMEOUT: std::ops::RangeInclusive<Duration> =
+    Duration::from_secs(5)..=Duration::from_secs(15 * 60);
 /// The proxy's limit for `workers`.
 const MAX_WORKERS: u32 = 64;
 
@@ -407,6 +410,22 @@ pub(super) const SETTINGS: &[Setting] = &[
         "1 to 100000",
         "1000",
         "The maximum number of concurrent streams on an HTTP/2 connection to the sidecar."
+    ),
+    native_only!(
+        "http-unreachable-timeout",
+        ["http", "unreachableTimeout"],
+        |text| duration(text, PEER_TIMEOUT),
+        "duration, from `5s` to `15m`",
+        "`5s`",
+        "How long an outbound request waits while the server's host is unreachable."
+    ),
+    native_only!(
+        "tcp-dead-peer-timeout",
+        ["tcp", "deadPeerTimeout"],
+        |text| duration(text, PEER_TIMEOUT),
+        "duration, from `5s` to `15m`",
+        "`15m`",
+        "How long a TCP connection stays open while its peer acknowledges no packets."
     ),
     native_only!(
         "forwarded-for",

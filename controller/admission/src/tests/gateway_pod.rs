@@ -33,6 +33,24 @@ fn gateway_pod_is_meshed_and_never_injected() {
 }
 
 #[test]
+fn gateway_has_the_timeouts_for_lost_peers_but_no_other_limit_of_sidecars() {
+    let injector = injector(|config| {
+        for (name, value) in [("tcp-dead-peer-timeout", "1m"), ("http-max-headers", "100")] {
+            config.defaults.insert(name.to_owned(), value.to_owned());
+        }
+    });
+    let name = "config.maille.dev/http-unreachable-timeout".to_owned();
+    let annotations = BTreeMap::from([(name, "30s".to_owned())]);
+    let pod = injector
+        .template("edge", &annotations, &Value::Null)
+        .unwrap();
+    let text = pod["spec"]["containers"][0]["args"][2].as_str().unwrap();
+    let config: Value = serde_saphyr::from_str(text).unwrap();
+    assert_eq!(config["http"], json!({"unreachableTimeout": "30000ms"}));
+    assert_eq!(config["tcp"], json!({"deadPeerTimeout": "60000ms"}));
+}
+
+#[test]
 fn gateway_cannot_choose_its_image() {
     let error = template("proxy-image", "other:1").unwrap_err();
     assert!(error.contains("supports only these settings"), "{error}");

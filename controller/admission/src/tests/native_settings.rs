@@ -1,11 +1,13 @@
-//! Annotations for the HTTP limits and the client's address.
+//! Annotations for the HTTP and TCP limits and the client's address.
 
 use super::*;
 
-const SAMPLES: [(&str, &str); 6] = [
+const SAMPLES: [(&str, &str); 8] = [
     ("http-max-header-bytes", "8192"),
     ("http-max-headers", "20000"),
     ("http-max-concurrent-streams", "1"),
+    ("http-unreachable-timeout", "5s"),
+    ("tcp-dead-peer-timeout", "15m"),
     ("forwarded-for", "off"),
     ("preserve-source-ports", "5432, 80,80"),
     ("proxy-protocol-ports", "25"),
@@ -46,7 +48,10 @@ fn only_annotated_fields_reach_the_configuration() {
     check(&SAMPLES[1..2], json!({"maxHeaders": 20000}), Value::Null);
     check(
         &SAMPLES,
-        json!({"maxHeaderBytes": 8192, "maxHeaders": 20000, "maxConcurrentStreams": 1}),
+        json!({
+            "maxHeaderBytes": 8192, "maxHeaders": 20000, "maxConcurrentStreams": 1,
+            "unreachableTimeout": "5000ms",
+        }),
         json!({"forwardedFor": "off", "preservePorts": [80, 5432], "proxyProtocolPorts": [25]}),
     );
 }
@@ -58,6 +63,8 @@ fn invalid_values_are_rejected_with_the_valid_ones() {
         ("http-max-header-bytes", "1Mi", "from 8192 to 4194304"),
         ("http-max-headers", "20001", "from 100 to 20000"),
         ("http-max-concurrent-streams", "0", "from 1 to 100000"),
+        ("http-unreachable-timeout", "4s", "at least `5s`"),
+        ("tcp-dead-peer-timeout", "16m", "maximum of 900s"),
         ("forwarded-for", "on", "use one of add, append, off"),
         ("preserve-source-ports", "80-90", "`80-90` is not a port"),
         ("proxy-protocol-ports", "25,0", "`0` is not a port"),

@@ -38,6 +38,8 @@ advertise: {meshPort: 24743}
 egress: deny
 redirection: required
 resolvers: [10.0.0.2, '10.0.0.3:5353']
+http: {unreachableTimeout: 30s}
+tcp: {deadPeerTimeout: 1m}
 workers: 2
 drainTimeout: 1m
 drainDelay: 200ms
@@ -122,7 +124,7 @@ colour: red
             "listen.metrics: 127.0.0.1:4740 is already used by listen.outbound",
             "workers: 0: must be an integer from 1 to 64",
             "drainTimeout: \"fast\": expected a duration such as 250ms, 1.5s, 1m30s or 7d",
-            "colour: unknown field; valid fields are: controllers, controllerResolvers, joinToken, joinTokenFile, serviceAccountTokenFile, rootsFile, dataDir, trustDomain, workload, workloads, listen, advertise, egress, virtualRanges, redirection, resolvers, http, clientAddress, workers, drainTimeout, drainDelay, log, logFormat, probes, agent, workloadApi, gateway",
+            "colour: unknown field; valid fields are: controllers, controllerResolvers, joinToken, joinTokenFile, serviceAccountTokenFile, rootsFile, dataDir, trustDomain, workload, workloads, listen, advertise, egress, virtualRanges, redirection, resolvers, http, tcp, clientAddress, workers, drainTimeout, drainDelay, log, logFormat, probes, agent, workloadApi, gateway",
         ],
     );
 }

@@ -1,12 +1,15 @@
-//! Settings of the data path: HTTP limits, and how the application learns its client's address.
+//! Settings of the data path: HTTP and TCP limits, and how the application learns its client's
+//! address.
 
 use super::fields::FieldReader;
+use super::values::duration_text;
 use proxy_rules::filter::ForwardedFor;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
+use std::time::Duration;
 
 /// From nginx's default up to a size that a peer with default limits can reject without closing
 /// the connection that other requests share.
@@ -14,6 +17,11 @@ const HEADER_BYTES: RangeInclusive<u32> = 8 * 1024..=4 * 1024 * 1024;
 /// From Apache's default up to what an `http::HeaderMap` holds.
 const HEADERS: RangeInclusive<u32> = 100..=20_000;
 const CONCURRENT_STREAMS: RangeInclusive<u32> = 1..=100_000;
+/// The time that a few probes need to tell a lost host from a lost packet.
+const MIN_PEER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time after which Linux stops retransmitting, and closes the connection.
+const MAX_PEER_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const PEER_TIMEOUT: RangeInclusive<Duration> = MIN_PEER_TIMEOUT..=MAX_PEER_TIMEOUT;
 
 /// Limits on HTTP requests and responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -25,6 +33,9 @@ pub struct HttpLimits {
     pub max_headers: u32,
     /// `SETTINGS_MAX_CONCURRENT_STREAMS` for clients that are not Maille sidecars.
     pub max_concurrent_streams: u32,
+    /// How long a request waits while the host of the server's sidecar acknowledges no packets.
+    #[serde(serialize_with = "duration_text")]
+    pub unreachable_timeout: Duration,
 }
 
 impl Default for HttpLimits {
@@ -36,6 +47,7 @@ impl Default for HttpLimits {
             max_headers: 10_000,
             // Four to ten times the default of nginx, Apache, Tomcat, Go and Kestrel.
             max_concurrent_streams: 1_000,
+            unreachable_timeout: MIN_PEER_TIMEOUT,
         }
     }
 }
@@ -52,6 +64,9 @@ impl HttpLimits {
                 CONCURRENT_STREAMS,
                 default.max_concurrent_streams,
             ),
+            unreachable_timeout: fields
+                .duration("unreachableTimeout", PEER_TIMEOUT)
+                .unwrap_or(default.unreachable_timeout),
         };
         fields.finish();
         limits
@@ -60,6 +75,30 @@ impl HttpLimits {
     /// Returns whether a section of `bytes` bytes in `fields` fields is within the limits.
     pub fn allows(&self, bytes: usize, fields: usize) -> bool {
         bytes <= self.max_header_bytes as usize && fields <= self.max_headers as usize
+    }
+}
+
+/// Limits on all TCP connections of the proxy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TcpLimits {
+    /// How long a connection stays open while its peer acknowledges no packets.
+    #[serde(serialize_with = "duration_text")]
+    dead_peer_timeout: Duration,
+}
+
+impl TcpLimits {
+    pub(super) fn read(mut fields: FieldReader<'_>) -> Self {
+        let timeout = fields.duration("deadPeerTimeout", PEER_TIMEOUT);
+        fields.finish();
+        Self {
+            dead_peer_timeout: timeout.unwrap_or(MAX_PEER_TIMEOUT),
+        }
+    }
+
+    /// Returns the dead peer timeout, unless it is the default, which the kernel enforces.
+    pub fn shortened_dead_peer_timeout(&self) -> Option<Duration> {
+        (self.dead_peer_timeout < MAX_PEER_TIMEOUT).then_some(self.dead_peer_timeout)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Socket helpers: listen, accept, original destination, connect and reset.
 
 mod chunk;
+mod dead_peers;
 mod dialer;
 mod service_manager;
 mod listening;
@@ -10,6 +11,7 @@ mod redirected;
 mod transparent;
 
 pub use chunk::{MAX_CHUNK, poll_chunk};
+pub use dead_peers::close_dead_peers;
 pub use dialer::Dialer;
 pub use listening::other_user_listens;
 pub use prefixed::Prefixed;
@@ -113,9 +115,7 @@ fn listen_on(socket: Socket, address: SocketAddr, reuse_port: bool) -> io::Resul
 pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         let error = match listener.accept().await {
-            // Linux copies the listener's options. Only a listener from elsewhere may lack them.
-            Ok((stream, peer)) if stream.nodelay().unwrap_or(false) => return (stream, peer),
-            Ok((stream, peer)) => match set_socket_options(&stream) {
+            Ok((stream, peer)) => match configure_accepted(&stream) {
                 Ok(()) => return (stream, peer),
                 Err(error) => error,
             },
@@ -123,6 +123,14 @@ pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
         };
         handle_accept_error(error).await;
     }
+}
+
+fn configure_accepted(stream: &TcpStream) -> io::Result<()> {
+    // Linux copies the listener's options. Only a listener from elsewhere may lack them.
+    if !stream.nodelay().unwrap_or(false) {
+        set_socket_options(stream)?;
+    }
+    dead_peers::watch(stream)
 }
 
 /// Accepts the connections that are queued now, which closing the listener would reset.
@@ -221,6 +229,7 @@ async fn connect_with(
         .map_err(|_| ConnectError::TimedOut { address, timeout })?
         .map_err(refused)?;
     set_socket_options(&stream).map_err(refused)?;
+    dead_peers::watch(&stream).map_err(refused)?;
     Ok(stream)
 }
 

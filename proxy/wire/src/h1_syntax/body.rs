@@ -10,6 +10,7 @@ use http::HeaderMap;
 use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
 use proxy_core::config::HttpLimits;
 use std::collections::VecDeque;
+use std::time::Duration;
 
 /// The longest line that announces a chunk, with its extensions. Node.js has the same limit.
 const MAX_SIZE_LINE: usize = 16 * 1024;
@@ -18,6 +19,7 @@ const TRAILER_LIMITS: HttpLimits = HttpLimits {
     max_header_bytes: 32 * 1024,
     max_headers: 256,
     max_concurrent_streams: 0,
+    unreachable_timeout: Duration::ZERO,
 };
 
 /// A part of a body.

@@ -160,7 +160,7 @@ impl Connection {
             bulk: OnceLock::new(),
             permit: Mutex::default(),
         });
-        let driver = Driver::new(http2, Arc::downgrade(&connection), server, windows);
+        let driver = Driver::new(http2, Arc::downgrade(&connection), server, limits, windows);
         tasks.spawn(driver.run(flusher));
         Ok(connection)
     }

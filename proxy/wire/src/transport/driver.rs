@@ -7,6 +7,7 @@ use super::liveness::{Liveness, LivenessAction, Silence, TICK};
 use crate::tls::Revision;
 use bytes::Bytes;
 use h2::{Ping, PingPong};
+use proxy_core::config::HttpLimits;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Weak;
@@ -42,6 +43,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Driver<I> {
         mut http2: h2::client::Connection<BatchedIo<I>, Bytes>,
         connection: Weak<Connection>,
         server: ServerKind,
+        limits: &HttpLimits,
         windows: WindowTuner,
     ) -> Self {
         let forwards_pings = server == ServerKind::Proxy(Revision::Current);
@@ -51,7 +53,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Driver<I> {
             http2,
             connection: CloseOnDrop(connection),
             windows,
-            liveness: Liveness::default(),
+            liveness: Liveness::new(limits.unreachable_timeout),
         }
     }
 
@@ -98,7 +100,9 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Driver<I> {
         }
         let peer = connection.peer.get();
         let diagnose = || match peer {
-            Some(peer) if peer.path.is_unreachable() => Silence::Unreachable,
+            Some(peer) if self.liveness.is_overdue() && peer.path.is_unreachable() => {
+                Silence::Unreachable
+            }
             _ => Silence::Unresponsive,
         };
         let silence = self.liveness.is_silent().then(diagnose);

@@ -50,7 +50,7 @@ pub(super) enum LivenessAction {
 pub(crate) enum Silence {
     /// The server or the network may only be slow.
     Unresponsive,
-    /// The host of a sidecar acknowledges no packets.
+    /// The host of a sidecar acknowledges no packets, and `http.unreachableTimeout` has passed.
     Unreachable,
 }
 
@@ -60,14 +60,22 @@ pub(super) struct Liveness {
     quiet: u32,
     probed: Option<u32>,
     pinged: Option<u32>,
+    unreachable_timeout: Duration,
 }
 
 impl Liveness {
+    pub(super) fn new(unreachable_timeout: Duration) -> Self {
+        Self {
+            unreachable_timeout,
+            ..Self::default()
+        }
+    }
+
     /// Advances by one [`TICK`]. Only a sidecar is probed without cause: some servers close a
     /// connection on which they receive nothing but probes.
     pub(super) fn tick(&mut self, activity: Activity, is_sidecar: bool) -> Option<LivenessAction> {
         if activity.received {
-            *self = Self::default();
+            *self = Self::new(self.unreachable_timeout);
             return None;
         }
         let timers = [
@@ -104,9 +112,18 @@ impl Liveness {
         self.probed >= Some(SILENT_AFTER)
     }
 
+    /// Returns whether requests have waited long enough for a host that is unreachable.
+    pub(super) fn is_overdue(&self) -> bool {
+        // A quiet tick precedes the probe.
+        self.probed
+            .is_some_and(|ticks| TICK + TICK * ticks >= self.unreachable_timeout)
+    }
+
     /// Returns whether the connection should close if its endpoint is withdrawn.
     pub(super) fn is_abandoned(&self, silence: Silence) -> bool {
-        silence == Silence::Unreachable || self.probed >= Some(WITHDRAWN_TIMEOUT)
+        // A network pause also withdraws an endpoint, which must not shorten the configured wait.
+        let has_timed_out = self.probed >= Some(WITHDRAWN_TIMEOUT) && self.is_overdue();
+        silence == Silence::Unreachable || has_timed_out
     }
 }
 
@@ -163,6 +180,27 @@ mod tests {
             liveness.is_abandoned(Silence::Unresponsive)
         });
         assert_eq!(abandoned_at, Some(30));
+    }
+
+    #[test]
+    fn the_unreachable_timeout_delays_failures_but_not_the_move_of_new_streams() {
+        let check = |seconds, condition: fn(&Liveness) -> bool, expected| {
+            let mut liveness = Liveness::new(Duration::from_secs(seconds));
+            let first = (0..100).find(|tick| {
+                let activity = Activity {
+                    received: *tick == 0,
+                    awaits_server: true,
+                    ..Activity::default()
+                };
+                liveness.tick(activity, true);
+                condition(&liveness)
+            });
+            assert_eq!(first, Some(expected));
+        };
+        check(5, Liveness::is_overdue, 5);
+        check(60, Liveness::is_overdue, 60);
+        check(60, Liveness::is_silent, 5);
+        check(60, |state| state.is_abandoned(Silence::Unresponsive), 60);
     }
 
     #[test]
