@@ -3,7 +3,6 @@
 //!
 //! `memory` measures, `policy` decides, and the task here applies each decision.
 
-mod memory;
 mod policy;
 
 use std::path::Path;
@@ -13,6 +12,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::watch;
 use tracing::{info, warn};
 use xds_api::maille::v1::MemoryStatus;
+use xds_api::runtime::memory;
 
 use controller_core::registration::Leases;
 use controller_core::traffic::Traffic;

@@ -10,7 +10,7 @@ use proxy_wire::h1_syntax::{
     encode_response, parse_request, parse_response,
 };
 use proxy_wire::tcp::FirstLine;
-use proxy_wire::transport::PingScanner;
+use proxy_wire::transport::{FrameHeader, FrameScanner};
 use std::collections::VecDeque;
 use xds_api::htpasswd::PasswordHash;
 
@@ -142,9 +142,15 @@ fn detection(input: &[u8]) {
         assert!(line.check(input).is_ok());
     }
     detect::sni::parse_sni(input);
-    let mut scanner = PingScanner::default();
-    let in_parts: u32 = input.chunks(5).map(|part| scanner.scan(part)).sum();
-    assert_eq!(in_parts, PingScanner::default().scan(input));
+    let mut scanner = FrameScanner::of_client();
+    let in_parts: u32 = input
+        .chunks(5)
+        .map(|part| scanner.count(part, FrameHeader::is_ping))
+        .sum();
+    assert_eq!(
+        in_parts,
+        FrameScanner::of_client().count(input, FrameHeader::is_ping)
+    );
 }
 
 fn dns(input: &[u8]) {

@@ -6,5 +6,6 @@ pub mod drain;
 pub mod files;
 pub mod dns_client;
 pub mod validity;
+pub mod memory;
 pub mod net;
 pub mod handover;

@@ -3,6 +3,9 @@
 //! The entry points return boxed futures. Otherwise the caller's crate would compile the whole
 //! path, and in a debug build without optimization.
 
+// The compiler follows the deeply nested future of a connection to prove that it is `Send`.
+#![recursion_limit = "256"]
+
 pub mod rate_limit;
 pub mod balance;
 pub mod accept;

@@ -80,7 +80,7 @@ impl Failure {
             ),
             Self::OutOfCapacity => (
                 "overloaded",
-                "the sidecar has too many waiting requests, or too many with large headers",
+                "the sidecar has too many waiting or stalled requests, or too many with large headers",
             ),
             Self::HeadersTooLarge => (
                 "headers_too_large",

@@ -14,11 +14,11 @@
 //! - A PING stands for a keepalive ping of the client application.
 
 mod addresses;
+mod frames;
 mod linger;
 mod batch;
 mod bulk;
 mod placement;
-mod closing;
 mod connection;
 mod driver;
 mod keepalive;
@@ -28,7 +28,6 @@ mod path_repair;
 mod peer;
 mod pool;
 mod receive;
-mod repaired_io;
 mod gateways;
 mod connector;
 mod send;
@@ -42,8 +41,8 @@ pub(crate) use connection::StreamLease;
 pub use connection::{Connection, ServerKind};
 pub use connector::{ConnectionLifetime, MtlsConnector};
 pub use external::{ExternalConnector, ExternalStream};
+pub use frames::{FrameHeader, FrameScanner};
 pub(crate) use keepalive::ClientPings;
-pub use keepalive::PingScanner;
 pub(crate) use liveness::Silence;
 #[cfg(any(test, feature = "testing"))]
 pub use path_repair::check_repair;
@@ -52,7 +51,7 @@ pub(crate) use pool::MAX_LEASE_ATTEMPTS;
 pub use pool::{Dial, DialError, Http2Pool};
 pub use receive::RecvBody;
 pub(crate) use send::{SendBody, SendBodyError};
-pub use server::{ClientKind, ServerStream, serve};
+pub use server::{ClientKind, Responder, ServerStream, serve};
 pub use tunnel::Tunnel;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -108,15 +107,6 @@ const MAX_STREAMS: u32 = 256;
 /// The limit that a sidecar advertises to another. It leaves room for streams that the client has
 /// finished and the server has not.
 const MAX_PEER_STREAMS: u32 = 4 * MAX_STREAMS;
-/// The flow control window of a stream: enough for 1 GB/s at a 1 ms round trip.
-const STREAM_WINDOW: u32 = 1024 * 1024;
-/// The stream window while a connection has much unconsumed data. A slow reader then uses little
-/// memory, and a fast one still gets 128 MB/s at a 1 ms round trip.
-const REDUCED_WINDOW: u32 = 128 * 1024;
-/// The flow control window of a connection, excluding its unconsumed bytes.
-const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
-/// The process-wide limit on connection window growth: enough for about 120 stalled readers.
-const WINDOW_BUDGET: u32 = 16 * 1024 * 1024;
 /// The frame size between sidecars. One read from an application becomes one frame and one write.
 const MAX_FRAME_SIZE: u32 = proxy_core::util::net::MAX_CHUNK as u32;
 /// The frame size for other servers. `h2` allows fewer CONTINUATION frames as this size grows, and
@@ -125,20 +115,13 @@ const MAX_APPLICATION_FRAME_SIZE: u32 = 64 * 1024;
 /// The limit on streams reset before they are accepted. After a stall, all the requests that
 /// clients have cancelled arrive at once.
 const MAX_PENDING_RESETS: usize = 4 * MAX_STREAMS as usize;
-/// The allowed overhead of unconsumed frames under 256 bytes: about 130,000 frames. A tunnel of
-/// small messages reaches that when its reader pauses.
+/// The memory that `h2` needs for a frame, besides its payload.
+const FRAME_OVERHEAD: usize = 256;
+/// The overhead of unread small frames at which `h2` closes a connection. Flow control compacts
+/// them sooner, even if a few reads contain only frames of one byte.
 const SMALL_FRAME_BUDGET: usize = 32 * 1024 * 1024;
-/// The bytes that a stream may buffer while it waits for flow control.
-const SEND_BUFFER: usize = 256 * 1024;
 /// Streams per connection from a gateway's client, as in nginx.
 const EDGE_STREAMS: u32 = 128;
-/// The stream and connection window of a gateway's client: 20 MB/s at a 50 ms round trip.
-const EDGE_WINDOW: u32 = 1024 * 1024;
-/// The stream window of a gateway's client while several of its uploads are stalled, as in nginx.
-const EDGE_REDUCED_WINDOW: u32 = 64 * 1024;
-/// The process-wide limit on the growth of those clients' connection windows: enough for 32
-/// connections with a stalled upload. Beyond that, a stalled upload delays only its own client.
-const EDGE_WINDOW_BUDGET: u32 = 32 * 1024 * 1024;
 /// The bytes that a stream may buffer for a gateway's client that does not read.
 const EDGE_SEND_BUFFER: usize = 64 * 1024;
 /// The idle timeout of a connection, slightly longer than that of typical clients.

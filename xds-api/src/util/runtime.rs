@@ -3,6 +3,7 @@
 pub mod address_guard;
 pub mod dial;
 pub mod exposition;
+pub mod memory;
 pub mod no_proxy;
 pub mod nss;
 pub mod path;

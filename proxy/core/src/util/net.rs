@@ -1,5 +1,6 @@
 //! Socket helpers: listen, accept, original destination, connect and reset.
 
+mod buffers;
 mod chunk;
 mod dead_peers;
 mod dialer;
@@ -10,6 +11,7 @@ mod prefixed;
 mod redirected;
 mod transparent;
 
+pub use buffers::limit_unsent;
 pub use chunk::{MAX_CHUNK, poll_chunk};
 pub use dead_peers::close_dead_peers;
 pub use dialer::Dialer;
@@ -106,6 +108,10 @@ fn listen_on(socket: Socket, address: SocketAddr, reuse_port: bool) -> io::Resul
         socket.set_only_v6(true)?;
     }
     set_socket_options(&socket)?;
+    buffers::limit_send_queue(&socket);
+    if address.ip().is_loopback() {
+        buffers::limit_receive_buffer(&socket, address.ip());
+    }
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     TcpListener::from_std(socket.into())
@@ -204,15 +210,19 @@ pub async fn connect_to_send(
     timeout: Duration,
 ) -> Result<TcpStream, ConnectError> {
     let connecting = async {
-        let socket = match address {
-            SocketAddr::V4(_) => TcpSocket::new_v4()?,
-            SocketAddr::V6(_) => TcpSocket::new_v6()?,
-        };
+        let socket = socket_for(address.ip())?;
         // Only an optimization, which sandboxed kernels may lack.
         SockRef::from(&socket).set_tcp_quickack(false).ok();
         socket.connect(address).await
     };
     connect_with(connecting, address, timeout).await
+}
+
+fn socket_for(address: IpAddr) -> io::Result<TcpSocket> {
+    match address {
+        IpAddr::V4(_) => TcpSocket::new_v4(),
+        IpAddr::V6(_) => TcpSocket::new_v6(),
+    }
 }
 
 async fn connect_with(
@@ -230,6 +240,7 @@ async fn connect_with(
         .map_err(refused)?;
     set_socket_options(&stream).map_err(refused)?;
     dead_peers::watch(&stream).map_err(refused)?;
+    buffers::limit_send_queue(&stream);
     Ok(stream)
 }
 
@@ -253,13 +264,6 @@ pub fn reset(stream: TcpStream) {
 pub fn reset_on_close(stream: &TcpStream) {
     if let Err(error) = stream.set_zero_linger() {
         tracing::debug!(%error, "connection closed before it could be reset");
-    }
-}
-
-/// Limits the bytes that the kernel queues before it sends them. Bytes in flight do not count.
-pub fn limit_unsent(stream: &TcpStream, bytes: u32) {
-    if let Err(error) = SockRef::from(stream).set_tcp_notsent_lowat(bytes) {
-        tracing::debug!(%error, "cannot set TCP_NOTSENT_LOWAT");
     }
 }
 

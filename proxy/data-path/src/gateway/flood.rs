@@ -1,7 +1,7 @@
 //! Detects floods of HTTP/2 frames that cause work but no response: resets, pings, settings and
 //! priorities. `h2` itself bounds CONTINUATION frames, empty DATA frames and queued replies. No IO.
 
-use proxy_wire::transport::PingScanner;
+use proxy_wire::transport::FrameScanner;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ const CONTINUATION: u8 = 0x9;
 /// A token bucket for the control frames of one connection.
 #[derive(Debug)]
 pub(super) struct FloodDetector {
-    scanner: PingScanner,
+    scanner: FrameScanner,
     tokens: u32,
     /// The time and the value of `served` at the last refill.
     refilled: (Instant, u32),
@@ -30,7 +30,7 @@ pub(super) struct FloodDetector {
 impl FloodDetector {
     pub(super) fn new() -> Self {
         Self {
-            scanner: PingScanner::default(),
+            scanner: FrameScanner::of_client(),
             tokens: BURST,
             refilled: (Instant::now(), 0),
         }
@@ -39,8 +39,8 @@ impl FloodDetector {
     /// Scans the next bytes from the client, and returns whether they exceed the limit. `served` is
     /// a wrapping count of response heads and frames.
     pub(super) fn is_flood(&mut self, bytes: &[u8], served: u32) -> bool {
-        let frames = self.scanner.count_frames(bytes, |kind, _| {
-            !matches!(kind, DATA | HEADERS | WINDOW_UPDATE | CONTINUATION)
+        let frames = self.scanner.count(bytes, |frame| {
+            !matches!(frame.kind, DATA | HEADERS | WINDOW_UPDATE | CONTINUATION)
         });
         // The refill is lazy, so that ordinary reads do not need the clock.
         if frames > self.tokens {

@@ -2,10 +2,9 @@
 
 use super::request::InboundCaller;
 use super::{ANOTHER_WORKLOAD, ConnectionAddrs, Inbound, WRONG_PORT, connection, interop};
-use bytes::Bytes;
-use h2::server::SendResponse;
 use http::{Request, Response};
 use proxy_core::telemetry::metrics::Direction;
+use proxy_core::util::memory;
 use proxy_rules::snapshot::Protocol;
 use proxy_wire::http::{
     Body, Failure, HeadReservation, Recipient, ResponseStyle, StreamInfo, StreamKind,
@@ -17,7 +16,7 @@ use proxy_wire::tls::{
     AbortableSocket, AcceptedTls, Alpn, PendingHandshake, Revision, TlsContext, TlsError,
 };
 use proxy_wire::transport;
-use proxy_wire::transport::{RecvBody, ServerStream, Tunnel};
+use proxy_wire::transport::{RecvBody, Responder, ServerStream, Tunnel};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_rustls::TlsStream;
@@ -119,7 +118,7 @@ async fn serve_accepted(
 async fn serve_stream(caller: &Arc<InboundCaller>, revision: Revision, stream: ServerStream) {
     let (mut parts, body) = stream.request.into_parts();
     let info = restore_request(&mut parts, stream.pings);
-    let (respond, recipient) = (stream.respond, Recipient::sidecar(revision, &parts));
+    let (mut respond, recipient) = (stream.respond, Recipient::sidecar(revision, &parts));
     let Some(StreamInfo { port, kind }) = info else {
         return reject(respond, recipient, Failure::BadRequest).await;
     };
@@ -137,6 +136,11 @@ async fn serve_stream(caller: &Arc<InboundCaller>, revision: Revision, stream: S
         shared.record_rejection(Direction::Inbound, "", WRONG_PORT);
         // Another endpoint may still accept this client.
         return reject(respond, recipient, Failure::Refused).await;
+    }
+    if memory::is_full() {
+        caller.count_rejection(port, Failure::OutOfCapacity);
+        // The client's sidecar then tries another endpoint.
+        return respond.stream.send_reset(h2::Reason::REFUSED_STREAM);
     }
     if kind == StreamKind::Tcp {
         // Boxed, so that requests need no space for it.
@@ -159,7 +163,7 @@ async fn serve_stream(caller: &Arc<InboundCaller>, revision: Revision, stream: S
     }
 }
 
-async fn reject(respond: SendResponse<Bytes>, recipient: Recipient, failure: Failure) {
+async fn reject(respond: Responder, recipient: Recipient, failure: Failure) {
     let response = failure_response(failure, ResponseStyle::default());
     send_final_response(respond, recipient, response).await;
 }
@@ -170,7 +174,7 @@ async fn serve_tunnel(
     caller: &Arc<InboundCaller>,
     port: u16,
     body: RecvBody,
-    mut respond: SendResponse<Bytes>,
+    mut respond: Responder,
     recipient: Recipient,
 ) {
     let Some(view) = caller.view(port) else {
@@ -191,7 +195,7 @@ async fn serve_tunnel(
     accepted
         .headers_mut()
         .insert(transport::FORM, transport::TCP);
-    let Ok(send) = respond.send_response(accepted, false) else {
+    let Ok(send) = respond.stream.send_response(accepted, false) else {
         return;
     };
     let client = tcp::Stream::new(Tunnel::new(send, body, None));

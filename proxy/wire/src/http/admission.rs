@@ -15,8 +15,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 const RESERVED_SLOTS: usize = 100;
 /// The shared slots suffice for this many connections at their stream limit.
 const FULL_CONNECTIONS: usize = 2;
-/// How long a request may wait. The bodies of waiting requests can fill the flow-control window
-/// that the admitted ones need, so the wait must end.
+/// How long a request may wait, in case the admitted ones never get a response.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The slots that the HTTP/2 connections of one workload and worker share. Cheap to clone.

@@ -12,10 +12,9 @@ use super::mesh::{self, FromHttp2, Recipient};
 use super::upgrade::Upgrade;
 use crate::http::failure_response;
 use crate::transport;
-use bytes::Bytes;
+use crate::transport::Responder;
 use futures_util::future::maybe_done;
 use h2::Reason;
-use h2::server::SendResponse;
 use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{Request, Response, StatusCode, Version};
 use proxy_core::config::HttpLimits;
@@ -74,7 +73,7 @@ impl<H: Handler> Http2Server<H> {
                 Some(slot) => Ok((slot, reservation)),
                 None => tokio::select! {
                     slot = self.admission.admit() => slot.map(|slot| (slot, reservation)),
-                    _ = poll_fn(|context| stream.respond.poll_reset(context)) => return,
+                    _ = poll_fn(|context| stream.respond.stream.poll_reset(context)) => return,
                 },
             },
         };
@@ -87,7 +86,7 @@ impl<H: Handler> Http2Server<H> {
         }
     }
 
-    async fn reject(&self, respond: SendResponse<Bytes>, failure: Failure, style: ResponseStyle) {
+    async fn reject(&self, respond: Responder, failure: Failure, style: ResponseStyle) {
         self.handler.count_rejection(failure);
         let response = self.handler.rejection_response(failure, style);
         send_final_response(respond, Recipient::APPLICATION, response).await;
@@ -149,7 +148,7 @@ fn adapt_extended_connect(response: &mut Response<Body>) {
 /// Sends the interim responses and the final response that `handle` produces for `request`, or
 /// resets the stream. Stops early if the client resets it.
 pub async fn serve_request<F>(
-    mut respond: SendResponse<Bytes>,
+    mut respond: Responder,
     recipient: Recipient,
     mut request: BoxedRequest,
     handle: impl FnOnce(BoxedRequest) -> F,
@@ -165,7 +164,7 @@ pub async fn serve_request<F>(
         poll_fn(|context| {
             // Check this first: a cancelled request also fails, which would be blamed on the
             // server.
-            while respond.poll_reset(context).is_pending() {
+            while respond.stream.poll_reset(context).is_pending() {
                 match ready!(interim.poll_next(handling.as_mut(), context)) {
                     NextResponse::Final(result) => return Poll::Ready(Some(result)),
                     NextResponse::Interim(response) => {
@@ -179,15 +178,17 @@ pub async fn serve_request<F>(
     };
     match result {
         Some(Ok(response)) => send_final_response(respond, recipient, response).await,
-        Some(Err(reason)) => respond.send_reset(reason),
+        Some(Err(reason)) => respond.stream.send_reset(reason),
         None => {}
     }
 }
 
-fn send_interim(respond: &mut SendResponse<Bytes>, recipient: Recipient, response: Response<()>) {
+fn send_interim(respond: &mut Responder, recipient: Recipient, response: Response<()>) {
     let (mut parts, ()) = response.into_parts();
     if recipient.prepare(&mut parts).is_ok()
-        && let Err(error) = respond.send_informational(Response::from_parts(parts, ()))
+        && let Err(error) = respond
+            .stream
+            .send_informational(Response::from_parts(parts, ()))
     {
         tracing::debug!(%error, "cannot send an interim response");
     }
@@ -195,7 +196,7 @@ fn send_interim(respond: &mut SendResponse<Bytes>, recipient: Recipient, respons
 
 /// Sends a final response.
 pub async fn send_final_response(
-    mut respond: SendResponse<Bytes>,
+    mut respond: Responder,
     recipient: Recipient,
     response: Response<Body>,
 ) {
@@ -212,10 +213,16 @@ pub async fn send_final_response(
             body.strip_field_names();
         }
         let is_empty = http_body::Body::is_end_stream(&body);
-        match respond.send_response(Response::from_parts(parts, ()), is_empty) {
+        match respond
+            .stream
+            .send_response(Response::from_parts(parts, ()), is_empty)
+        {
             Ok(_) if is_empty => return,
             // Not CANCEL, which a client would attribute to itself.
-            Ok(stream) => transport::SendBody::new(stream, body, Reason::INTERNAL_ERROR),
+            Ok(stream) => {
+                let head = respond.heads.track(stream.stream_id());
+                transport::SendBody::new(stream, body, Reason::INTERNAL_ERROR).after(head)
+            }
             Err(error) => return tracing::debug!(%error, "cannot send the response"),
         }
     };

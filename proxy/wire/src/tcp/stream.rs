@@ -18,8 +18,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The size of a read from a TLS connection: one record.
 const TLS_READ: usize = 16 * 1024;
-/// How long to keep delivering a broken connection's last bytes to a peer that does not read.
-pub(crate) const LINGER: Duration = Duration::from_secs(2);
+/// How long the delivery of a broken connection's last bytes may make no progress. TCP shows a slow
+/// reader's progress only in steps of about 100 kB.
+pub(crate) const LINGER: Duration = Duration::from_secs(30);
 
 /// A [`Transport`], with the bytes that were read but not used yet.
 #[derive(Debug)]

@@ -3,13 +3,10 @@
 //! `h2` flushes after every DATA frame of 256 bytes or more, which would cost a system call and a
 //! TLS record for each message. [`BatchedIo`] ignores those flushes. The connection's task calls
 //! [`BatchFlusher::flush`] before it yields, so no frame waits for a later event.
-//!
-//! `h2` also reads until the socket is empty, which may be a whole flow control window.
-//! [`BatchedIo`] makes the task yield earlier, so that streams consume the data while it is still
-//! in the CPU's cache.
 
+use super::flow_control::InputMeter;
 use super::linger::linger;
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,8 +15,6 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The size of a batch: one TLS record. A write that does not fit is not copied.
 const MAX_BATCH: usize = 16 * 1024;
-/// The bytes after which one poll stops reading.
-const READ_BUDGET: usize = 128 * 1024;
 
 /// A connection whose writes are complete only after [`BatchFlusher::flush`] or a shutdown.
 pub(super) struct BatchedIo<I>(Arc<Mutex<Batch<I>>>);
@@ -34,29 +29,33 @@ struct Batch<I> {
     needs_flush: bool,
     /// The error of a flush, until `h2` has received it.
     failure: Option<io::Error>,
-    /// The bytes read since the last flush.
-    received: usize,
+    input: InputMeter,
     is_shut_down: bool,
 }
 
-/// Batches the writes to `io`. One task must use both results.
-pub(super) fn batch_writes<I>(io: I) -> (BatchedIo<I>, BatchFlusher<I>) {
+/// Batches the writes to `io`, and reads it through `input`. One task must use both results.
+pub(super) fn batch_writes<I>(io: I, input: InputMeter) -> (BatchedIo<I>, BatchFlusher<I>) {
     let batch = Arc::new(Mutex::new(Batch {
         io,
         unwritten: Vec::new(),
         needs_flush: false,
         failure: None,
-        received: 0,
+        input,
         is_shut_down: false,
     }));
     (BatchedIo(batch.clone()), BatchFlusher(batch))
 }
 
 impl<I: AsyncWrite + Unpin> BatchFlusher<I> {
+    /// Returns the meter, which must be released before `h2` is polled.
+    pub(super) fn input(&self) -> MappedMutexGuard<'_, InputMeter> {
+        MutexGuard::map(self.0.lock(), |batch| &mut batch.input)
+    }
+
     /// Writes the batch. Wakes the task when the rest can be written, or if writing has failed.
     pub(super) fn flush(&self, context: &mut Context<'_>) {
         let mut batch = self.0.lock();
-        batch.received = 0;
+        batch.input.end_poll();
         if let Poll::Ready(Err(error)) = batch.poll_flush(context) {
             (batch.failure, batch.needs_flush) = (Some(error), false);
             context.waker().wake_by_ref();
@@ -140,15 +139,10 @@ impl<I: AsyncRead + Unpin> AsyncRead for BatchedIo<I> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let mut batch = self.0.lock();
-        if batch.received >= READ_BUDGET {
-            context.waker().wake_by_ref();
-            return Poll::Pending;
-        }
-        let before = buffer.filled().len();
-        ready!(Pin::new(&mut batch.io).poll_read(context, buffer))?;
-        batch.received += buffer.filled().len() - before;
-        Poll::Ready(Ok(()))
+        let batch = &mut *self.0.lock();
+        batch
+            .input
+            .poll_read(Pin::new(&mut batch.io), context, buffer)
     }
 }
 
@@ -193,12 +187,12 @@ mod tests {
     use super::*;
     use futures_util::FutureExt;
     use std::task::Waker;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex, repeat, sink};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
     #[tokio::test]
     async fn small_writes_leave_together_at_the_flush() {
         let (io, mut peer) = duplex(MAX_BATCH);
-        let (mut io, flusher) = batch_writes(io);
+        let (mut io, flusher) = batch_writes(io, InputMeter::of_server());
         for frame in [b"one", b"two"] {
             io.write_all(frame).await.unwrap();
             io.flush().await.unwrap();
@@ -216,7 +210,7 @@ mod tests {
         let frames = Vec::from_iter((0..).zip(sizes).map(|(byte, size)| vec![byte; size]));
         for capacity in [5, 1_000, MAX_BATCH + 1, 10 * MAX_BATCH] {
             let (io, mut peer) = duplex(capacity);
-            let (mut io, _flusher) = batch_writes(io);
+            let (mut io, _flusher) = batch_writes(io, InputMeter::of_server());
             let writing = async {
                 for frame in &frames {
                     io.write_all(frame).await.unwrap();
@@ -231,17 +225,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn reading_pauses_after_its_budget_until_the_flush() {
-        let (mut io, flusher) = batch_writes(tokio::io::join(repeat(7), sink()));
-        io.read_exact(&mut vec![0; READ_BUDGET]).await.unwrap();
-        assert!(io.read_u8().now_or_never().is_none());
-        flusher.flush(&mut Context::from_waker(Waker::noop()));
-        assert_eq!(io.read_u8().await.unwrap(), 7);
-    }
-
-    #[tokio::test]
     async fn the_writer_receives_the_error_of_a_flush() {
-        let (mut io, flusher) = batch_writes(duplex(MAX_BATCH).0);
+        let (mut io, flusher) = batch_writes(duplex(MAX_BATCH).0, InputMeter::of_server());
         io.write_all(b"frame").await.unwrap();
         flusher.flush(&mut Context::from_waker(Waker::noop()));
         let error = io.flush().await.unwrap_err();

@@ -3,15 +3,14 @@
 use super::batch::batch_writes;
 use super::bulk::{BulkState, BulkTransfers, StreamMeter};
 use super::driver::Driver;
-use super::flow_control::{MESH_WINDOWS, UnreadBytes, WindowTuner};
+use super::flow_control::{Inboxes, InputMeter, MESH_BUDGET, WindowTuner, Windows};
 use super::keepalive::{ClientPings, PingWatch};
 use super::liveness::{Activity, Silence};
 use super::peer::{Peer, TcpPath};
 use super::placement::ConnectionUsage;
 use super::receive::RecvBody;
 use super::{
-    CONNECTION_WINDOW, IDLE_TIMEOUT, MAX_APPLICATION_FRAME_SIZE, MAX_STREAMS, SEND_BUFFER,
-    SMALL_FRAME_BUDGET, STREAM_WINDOW, max_header_list_size,
+    IDLE_TIMEOUT, MAX_APPLICATION_FRAME_SIZE, MAX_STREAMS, SMALL_FRAME_BUDGET, max_header_list_size,
 };
 use crate::tls::Revision;
 use bytes::Bytes;
@@ -25,6 +24,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, SemaphorePermit};
 use tokio::time::Instant;
+use tokio_util::io::InspectReader;
 
 /// The stream limit until the server's SETTINGS arrive. A server refuses streams over its limit,
 /// which is rarely lower than this (RFC 9113 §6.5.2).
@@ -45,7 +45,7 @@ pub struct Connection {
     send: SendRequest<Bytes>,
     server: ServerKind,
     state: Mutex<LoadState>,
-    unread: Arc<UnreadBytes>,
+    inboxes: Arc<Inboxes>,
     reads: Arc<Reads>,
     /// Notified at each tick while the server is unresponsive.
     silence: Notify,
@@ -112,15 +112,15 @@ impl Connection {
     where
         I: AsyncRead + AsyncWrite + Unpin + std::marker::Send + 'static,
     {
-        let (unread, reads) = (Arc::<UnreadBytes>::default(), Arc::<Reads>::default());
-        let io = unread.count_reads(io, {
+        let (inboxes, reads) = (Arc::<Inboxes>::default(), Arc::<Reads>::default());
+        let io = InspectReader::new(io, {
             let reads = reads.clone();
             move |_| {
                 reads.received.store(true, Ordering::Relaxed);
                 reads.awaits_server.store(false, Ordering::Relaxed);
             }
         });
-        let (io, flusher) = batch_writes(io);
+        let (io, flusher) = batch_writes(io, InputMeter::of_server());
         let mut builder = h2::client::Builder::new();
         match server {
             ServerKind::Proxy(_) => builder.max_frame_size(TcpPath::frame_size(path)),
@@ -129,17 +129,16 @@ impl Connection {
                 .max_frame_size(MAX_APPLICATION_FRAME_SIZE),
         };
         let (send, http2) = builder
-            .initial_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
+            .initial_window_size(Windows::INITIAL.stream)
+            .initial_connection_window_size(Windows::INITIAL.connection)
             .max_header_list_size(max_header_list_size(limits, server != ServerKind::Other))
-            .max_send_buffer_size(SEND_BUFFER)
             .data_frame_budget(SMALL_FRAME_BUDGET)
             // `h2` counts these resets over the connection's lifetime, which may be months.
             .max_local_error_reset_streams(None)
             .enable_push(false)
             .handshake(io)
             .await?;
-        let windows = WindowTuner::new(&MESH_WINDOWS, unread.clone());
+        let windows = WindowTuner::new(&MESH_BUDGET, inboxes.clone());
         let connection = Arc::new(Self {
             send,
             server,
@@ -152,7 +151,7 @@ impl Connection {
                 idle_since: Instant::now(),
                 clients: PingWatch::default(),
             }),
-            unread,
+            inboxes,
             reads,
             silence: Notify::new(),
             waiting: AtomicU32::new(0),
@@ -262,7 +261,7 @@ impl StreamLease {
 
     /// Wraps the receiving half of the opened stream.
     pub(crate) fn receive(&self, stream: RecvStream) -> RecvBody {
-        let mut body = RecvBody::new(stream, &self.connection.unread);
+        let mut body = RecvBody::new(stream, &self.connection.inboxes);
         body.meter = self.meter.clone();
         body
     }

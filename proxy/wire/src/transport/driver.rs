@@ -69,7 +69,8 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Driver<I> {
                 }
             }
             let result = Pin::new(&mut self.http2).poll(context);
-            self.windows.adjust(&mut self.http2, context);
+            self.windows
+                .adjust(&mut self.http2, &mut flusher.input(), context);
             flusher.flush(context);
             result
         });

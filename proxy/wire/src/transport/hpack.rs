@@ -1,6 +1,6 @@
 //! Reads the fields of a header block (RFC 7541) in place, for the repairs that precede `h2`.
 
-use super::keepalive::FRAME_HEADER;
+use super::frames::FRAME_HEADER;
 use httlib_huffman::DecoderSpeed;
 use std::borrow::Cow;
 use std::ops::Range;

@@ -4,6 +4,7 @@
 //! responds. The connections that carry the client's streams therefore probe the server when the
 //! client pings.
 
+use super::frames::{FrameHeader, FrameScanner};
 use super::server::ClientKind;
 use crate::tls::Revision;
 use foldhash::fast::RandomState;
@@ -16,60 +17,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 use tokio_util::io::{InspectReader, InspectWriter};
 
-/// The length of the client preface (RFC 9113 §3.4).
-pub(super) const PREFACE: usize = 24;
-pub(super) const FRAME_HEADER: usize = 9;
-const PING: u8 = 0x6;
-const ACK: u8 = 0x1;
 /// A ping is a keepalive only if the client has been sent nothing for this long. gRPC also pings
 /// when data arrives, to measure bandwidth.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
-
-/// Finds the PING frames in the bytes that a client sends.
-#[derive(Debug)]
-pub struct PingScanner {
-    /// The number of bytes before the next frame header.
-    skip: usize,
-    header: [u8; FRAME_HEADER],
-    filled: usize,
-}
-
-impl Default for PingScanner {
-    fn default() -> Self {
-        Self {
-            skip: PREFACE,
-            header: [0; FRAME_HEADER],
-            filled: 0,
-        }
-    }
-}
-
-impl PingScanner {
-    /// Scans the next bytes of the connection, and returns the number of pings in them.
-    pub fn scan(&mut self, bytes: &[u8]) -> u32 {
-        self.count_frames(bytes, |kind, flags| kind == PING && flags & ACK == 0)
-    }
-
-    /// Like [`Self::scan`], but counts the frames whose type and flags satisfy `is_counted`.
-    pub fn count_frames(&mut self, mut bytes: &[u8], is_counted: impl Fn(u8, u8) -> bool) -> u32 {
-        let mut frames = 0;
-        loop {
-            let skipped = self.skip.min(bytes.len());
-            self.skip -= skipped;
-            let count = (FRAME_HEADER - self.filled).min(bytes.len() - skipped);
-            let (part, rest) = bytes[skipped..].split_at(count);
-            self.header[self.filled..][..count].copy_from_slice(part);
-            self.filled += count;
-            if self.filled < FRAME_HEADER {
-                return frames;
-            }
-            let [high, middle, low, kind, flags, ..] = self.header;
-            frames += u32::from(is_counted(kind, flags));
-            self.skip = u32::from_be_bytes([0, high, middle, low]) as usize;
-            (self.filled, bytes) = (0, rest);
-        }
-    }
-}
 
 /// The number of pings on one client connection. Each of its requests has it as an extension.
 #[derive(Debug, Clone, Default)]
@@ -92,7 +42,7 @@ impl ClientPings {
                 *written.lock() = Instant::now();
             }
         });
-        let (count, mut scanner) = (self.0.clone(), PingScanner::default());
+        let (count, mut scanner) = (self.0.clone(), FrameScanner::of_client());
         InspectReader::new(io, move |bytes| {
             let is_keepalive = || match client {
                 // A sidecar of the first release pings on its own behalf.
@@ -102,7 +52,7 @@ impl ClientPings {
                     last_write.elapsed() >= QUIET_PERIOD
                 }
             };
-            if scanner.scan(bytes) > 0 && is_keepalive() {
+            if scanner.count(bytes, FrameHeader::is_ping) > 0 && is_keepalive() {
                 count.fetch_add(1, Ordering::Relaxed);
             }
         })
@@ -138,7 +88,7 @@ impl PingWatch {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::frames::{DATA, PREFACE, frame};
+    use crate::testing::frames::{PING, PREFACE, frame};
 
     #[tokio::test]
     async fn a_ping_right_after_data_is_not_a_keepalive() {
@@ -159,18 +109,6 @@ mod tests {
             client.write_all(&frame(PING, 0, 0, &[0; 8])).await.unwrap();
             assert!(server.read(&mut [0; 1024]).await.unwrap() > 0);
             assert_eq!(pings.0.load(Ordering::Relaxed), expected);
-        }
-    }
-
-    #[test]
-    fn only_pings_count_however_the_bytes_are_split() {
-        let ping = frame(PING, 0, 0, &[0; 8]);
-        let (ack, data) = (frame(PING, ACK, 0, &[0; 8]), frame(DATA, 0, 1, &ping));
-        let bytes = [PREFACE, &ping, &ack, &data, &frame(DATA, 0, 1, &[]), &ping].concat();
-        for size in 1..=bytes.len() {
-            let mut scanner = PingScanner::default();
-            let pings: u32 = bytes.chunks(size).map(|part| scanner.scan(part)).sum();
-            assert_eq!(pings, 2, "in chunks of {size}");
         }
     }
 }

@@ -78,7 +78,10 @@ mod tests {
     async fn a_slow_client_receives_the_last_response() {
         let (server, mut client) = slow_path().await;
         let mut serving = tokio::spawn(serve_with(server, async |mut stream| {
-            let sending = stream.respond.send_response(Response::new(()), false);
+            let sending = stream
+                .respond
+                .stream
+                .send_response(Response::new(()), false);
             sending.unwrap().send_data(BODY, true).unwrap();
         }));
         let goaway = frame(GOAWAY, 0, 0, &[0, 0, 0, 1, 0, 0, 0, 0]);
@@ -117,7 +120,7 @@ mod tests {
         let (closed, received) = (Notify::new(), watch::Sender::new(0));
         let serving = serve_with(server, async |mut stream| {
             let response = Response::new(());
-            let _sending = stream.respond.send_response(response, true).unwrap();
+            let _sending = stream.respond.stream.send_response(response, true).unwrap();
             closed.notified().await;
             let body = stream.request.into_body().collect().await.unwrap();
             received.send_replace(body.to_bytes().len());

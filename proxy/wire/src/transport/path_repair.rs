@@ -4,8 +4,8 @@
 //! a path that the client adds to the dynamic table, because a longer entry would make the two
 //! tables disagree.
 
+use super::frames::FRAME_HEADER;
 use super::hpack::{BlockReader, Representation, fragment_span, push_string};
-use super::keepalive::FRAME_HEADER;
 use crate::h1_syntax;
 use bytes::Bytes;
 use std::borrow::Cow;

@@ -1,7 +1,7 @@
 //! The receiving half of a stream as an HTTP body. Consuming data releases flow control capacity.
 
 use super::bulk::StreamMeter;
-use super::flow_control::UnreadBytes;
+use super::flow_control::{Inbox, Inboxes};
 use bytes::Bytes;
 use h2::RecvStream;
 use http_body::{Body, Frame, SizeHint};
@@ -12,22 +12,18 @@ use std::task::{Context, Poll, ready};
 /// The body of an HTTP/2 stream: data, then trailers.
 #[derive(Debug)]
 pub struct RecvBody {
-    stream: RecvStream,
+    /// `None` if the stream ended with its head.
+    inbox: Option<Inbox>,
     data_ended: bool,
-    /// Tracks the unconsumed bytes of the connection.
-    unread: Arc<UnreadBytes>,
-    is_tracked: bool,
     pub(super) meter: StreamMeter,
 }
 
 impl RecvBody {
-    /// Wraps a stream of the connection that `unread` belongs to.
-    pub fn new(stream: RecvStream, unread: &Arc<UnreadBytes>) -> Self {
+    /// Wraps a stream of the connection that `inboxes` belongs to.
+    pub(crate) fn new(stream: RecvStream, inboxes: &Arc<Inboxes>) -> Self {
         Self {
-            stream,
+            inbox: (!stream.is_end_stream()).then(|| Inbox::new(stream, inboxes.clone())),
             data_ended: false,
-            unread: unread.clone(),
-            is_tracked: false,
             meter: StreamMeter::default(),
         }
     }
@@ -37,26 +33,12 @@ impl RecvBody {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Bytes, h2::Error>>> {
-        let Some(data) = ready!(self.stream.poll_data(context)) else {
+        let Some(inbox) = &self.inbox else {
             return Poll::Ready(None);
         };
-        let data = data?;
-        self.meter.count(data.len());
-        self.stream.flow_control().release_capacity(data.len())?;
-        // Most bodies are a single frame, which leaves nothing unconsumed to track.
-        if !self.is_tracked && !self.stream.is_end_stream() {
-            self.is_tracked = true;
-            self.unread.track(self.stream.flow_control().clone());
-        }
-        Poll::Ready(Some(Ok(data)))
-    }
-}
-
-impl Drop for RecvBody {
-    fn drop(&mut self) {
-        if self.is_tracked {
-            self.unread.untrack(self.stream.stream_id());
-        }
+        let data = ready!(inbox.poll_data(context)?);
+        self.meter.count(data.as_ref().map_or(0, Bytes::len));
+        Poll::Ready(data.map(Ok))
     }
 }
 
@@ -74,7 +56,10 @@ impl Body for RecvBody {
                 None => self.data_ended = true,
             }
         }
-        match ready!(self.stream.poll_trailers(context)) {
+        let Some(inbox) = &self.inbox else {
+            return Poll::Ready(None);
+        };
+        match ready!(inbox.poll_trailers(context)) {
             Ok(Some(trailers)) => Poll::Ready(Some(Ok(Frame::trailers(trailers)))),
             Ok(None) => Poll::Ready(None),
             Err(error) => Poll::Ready(Some(Err(error))),
@@ -82,7 +67,7 @@ impl Body for RecvBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.stream.is_end_stream()
+        self.inbox.as_ref().is_none_or(Inbox::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -100,45 +85,69 @@ mod tests {
     use super::*;
     use crate::transport::{ClientKind, Connection, ServerKind, serve};
     use http::{Request, Response};
+    use http_body_util::BodyExt;
     use proxy_core::config::HttpLimits;
-    use proxy_core::testing::apps::{TEST_TIMEOUT, eventually};
+    use proxy_core::testing::apps::TEST_TIMEOUT;
     use proxy_core::util::drain::Drain;
     use proxy_core::util::supervise;
+    use tokio::sync::Barrier;
 
     #[tokio::test]
-    async fn thousands_of_small_messages_can_stay_unconsumed() {
+    async fn more_small_frames_than_h2_would_hold_can_stay_unread() {
+        const STALLED: usize = 12;
+        const FRAMES: usize = 16_000;
         let (client_io, server_io) = tokio::io::duplex(64 * 1024);
-        let (tasks, _) = supervise::tasks();
-        let drain = Drain::default();
-        let message = Bytes::from_static(b"a small message");
-        let total = 20_000 * message.len();
-        let never = std::future::pending();
+        let (tasks, drain, limits) = (
+            supervise::tasks().0,
+            Drain::default(),
+            HttpLimits::default(),
+        );
+        let all_sent = Arc::new(Barrier::new(STALLED + 1));
+        let content = Bytes::from_iter((0..=250).cycle().take(FRAMES));
+        let handler = |mut stream: crate::transport::ServerStream| {
+            let (all_sent, content) = (&all_sent, &content);
+            async move {
+                all_sent.wait().await;
+                let body = stream.request.into_body().collect().await.unwrap();
+                assert!(body.to_bytes() == content);
+                stream
+                    .respond
+                    .stream
+                    .send_response(Response::new(()), true)
+                    .unwrap();
+            }
+        };
+        let (client, never) = (ClientKind::Edge, std::future::pending());
         let serving = serve(
             server_io,
             None,
-            ClientKind::Workload,
-            HttpLimits::default(),
+            client,
+            limits,
             drain.guard(),
             never,
-            move |stream| async move {
-                let (mut receive, mut respond) = (stream.request.into_body(), stream.respond);
-                let all_received = || receive.stream.flow_control().used_capacity() == total;
-                eventually("all messages", all_received).await;
-                respond.send_response(Response::new(()), true).unwrap();
-            },
+            handler,
         );
-        tokio::spawn(serving);
-        let connection =
-            Connection::open(client_io, ServerKind::Other, &HttpLimits::default(), &tasks)
-                .await
-                .unwrap();
-        let lease = connection.lease().unwrap();
-        let request = Request::post("http://a/").body(()).unwrap();
-        let (response, mut send) = lease.send().send_request(request, false).unwrap();
-        for _ in 0..20_000 {
-            send.send_data(message.clone(), false).unwrap();
+        let sending = async {
+            let connection = Connection::open(client_io, ServerKind::Other, &limits, &tasks).await;
+            let lease = connection.unwrap().lease().unwrap();
+            let mut responses = Vec::new();
+            for _ in 0..=STALLED {
+                let request = Request::post("http://a/").body(()).unwrap();
+                let (response, stream) = lease.send().send_request(request, false).unwrap();
+                let mut sender = crate::transport::sender::Sender::new(stream);
+                for end in 1..=FRAMES {
+                    sender
+                        .send_data(content.slice(end - 1..end), end == FRAMES)
+                        .unwrap();
+                }
+                sender.sent().await;
+                responses.push(response);
+            }
+            futures_util::future::try_join_all(responses).await.unwrap();
+        };
+        tokio::select! {
+            result = serving => panic!("the connection closed: {result:?}"),
+            result = tokio::time::timeout(3 * TEST_TIMEOUT, sending) => result.unwrap(),
         }
-        let result = tokio::time::timeout(TEST_TIMEOUT, response).await;
-        assert_eq!(result.unwrap().unwrap().status(), 200);
     }
 }

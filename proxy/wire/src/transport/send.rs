@@ -2,6 +2,7 @@
 
 use super::bulk::StreamMeter;
 use super::sender::Sender;
+use super::server::QueuedHead;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use h2::{Reason, SendStream};
@@ -31,6 +32,7 @@ pub(crate) enum SendBodyError {
 /// A body that is being sent. It can move to another task between polls.
 pub(crate) struct SendBody<B> {
     sender: Sender,
+    head: Option<QueuedHead>,
     body: B,
     /// The reason of the reset if the body fails for a reason other than a reset.
     default_reason: Reason,
@@ -67,6 +69,7 @@ where
     pub(crate) fn new(stream: SendStream<Bytes>, body: B, default_reason: Reason) -> Self {
         Self {
             sender: Sender::new(stream),
+            head: None,
             body,
             default_reason,
             eager: None,
@@ -84,9 +87,15 @@ where
         self
     }
 
+    /// Makes a reset wait for the response's head.
+    pub(crate) fn after(mut self, head: QueuedHead) -> Self {
+        self.head = Some(head);
+        self
+    }
+
     /// Resets the stream if its data waits for flow control. Returns whether it has.
     pub(crate) fn reset_if_blocked(&mut self) -> bool {
-        let is_blocked = !self.rest.is_empty();
+        let is_blocked = !self.rest.is_empty() || self.failure.is_some();
         if is_blocked {
             self.sender.stream.send_reset(self.default_reason);
         }
@@ -163,6 +172,14 @@ where
         let this = &mut *self;
         loop {
             if let Some(failure) = &mut this.failure {
+                if this
+                    .head
+                    .as_ref()
+                    .is_some_and(|head| head.poll_written(context).is_pending())
+                {
+                    let reason = ready!(this.sender.stream.poll_reset(context))?;
+                    return Poll::Ready(Err(SendBodyError::Reset(reason)));
+                }
                 ready!(failure.sent.as_mut().poll(context));
                 this.sender.stream.send_reset(failure.reason);
                 return Poll::Ready(Err(SendBodyError::Body(std::mem::take(

@@ -1,26 +1,32 @@
 //! The server side of one HTTP/2 connection. Streams run inside the connection's task, so their
 //! writes share one flush and they stop when the connection fails.
 
-use super::batch::batch_writes;
-use super::closing::ClosingWatch;
-use super::flow_control::{EDGE_WINDOWS, MESH_WINDOWS, UnreadBytes, WindowTuner};
+mod closing;
+mod heads;
+mod repaired_io;
+
+pub(super) use heads::QueuedHead;
+
+use super::batch::{BatchFlusher, BatchedIo, batch_writes};
+use super::flow_control::{EDGE_BUDGET, Inboxes, InputMeter, MESH_BUDGET, WindowTuner, Windows};
 use super::keepalive::ClientPings;
 use super::peer::TcpPath;
 use super::receive::RecvBody;
-use super::repaired_io::RepairedIo;
 use super::{
-    CONNECTION_WINDOW, EDGE_SEND_BUFFER, EDGE_STREAMS, EDGE_WINDOW, MAX_PEER_STREAMS,
-    MAX_PENDING_RESETS, MAX_STREAMS, SEND_BUFFER, SMALL_FRAME_BUDGET, STREAM_WINDOW,
-    max_header_list_size,
+    EDGE_SEND_BUFFER, EDGE_STREAMS, MAX_PEER_STREAMS, MAX_PENDING_RESETS, MAX_STREAMS,
+    SMALL_FRAME_BUDGET, max_header_list_size,
 };
 use crate::tls::Revision;
 use bytes::Bytes;
+use closing::ClosingWatch;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use h2::server::SendResponse;
+use heads::QueuedHeads;
 use http::Request;
 use proxy_core::config::HttpLimits;
 use proxy_core::util::drain::DrainGuard;
+use repaired_io::RepairedIo;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
@@ -38,9 +44,17 @@ pub struct ServerStream {
     /// The request.
     pub request: Request<RecvBody>,
     /// The handle for sending the response.
-    pub respond: SendResponse<Bytes>,
+    pub respond: Responder,
     /// The keepalive pings on its connection.
     pub pings: ClientPings,
+}
+
+/// The sending half of an accepted stream, before its response.
+#[derive(Debug)]
+pub struct Responder {
+    /// The stream.
+    pub stream: SendResponse<Bytes>,
+    pub(crate) heads: QueuedHeads,
 }
 
 /// The kind of client on a connection.
@@ -62,10 +76,10 @@ fn builder(client: ClientKind, path: Option<TcpPath>, limits: &HttpLimits) -> h2
     let mut builder = h2::server::Builder::new();
     let is_sidecar = matches!(client, ClientKind::Proxy(_));
     builder
-        .initial_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
+        .initial_window_size(Windows::INITIAL.stream)
+        .initial_connection_window_size(Windows::INITIAL.connection)
         .max_header_list_size(max_header_list_size(limits, is_sidecar))
-        .max_send_buffer_size(SEND_BUFFER)
+        .data_frame_budget(SMALL_FRAME_BUDGET)
         .enable_connect_protocol();
     match client {
         ClientKind::Proxy(_) => builder
@@ -79,16 +93,12 @@ fn builder(client: ClientKind, path: Option<TcpPath>, limits: &HttpLimits) -> h2
             .max_concurrent_streams(limits.max_concurrent_streams.min(EDGE_STREAMS))
             // A browser that leaves a page cancels all its requests at once.
             .max_pending_accept_reset_streams(EDGE_STREAMS as usize)
-            .initial_window_size(EDGE_WINDOW)
-            .initial_connection_window_size(EDGE_WINDOW)
-            .data_frame_budget(EDGE_WINDOW as usize)
             .max_send_buffer_size(EDGE_SEND_BUFFER),
     };
     if matches!(client, ClientKind::Proxy(_) | ClientKind::Workload) {
         builder
             .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
-            .max_local_error_reset_streams(None)
-            .data_frame_budget(SMALL_FRAME_BUDGET);
+            .max_local_error_reset_streams(None);
     }
     builder
 }
@@ -109,10 +119,17 @@ where
     H: Fn(ServerStream) -> F,
     F: Future<Output = ()>,
 {
-    let (io, flusher) = batch_writes(io);
+    let is_sidecar = matches!(client, ClientKind::Proxy(_));
+    let (io, flusher) = batch_writes(io, InputMeter::of_client(is_sidecar));
     {
         let mut serving = pin!(serve_streams(
-            io, path, client, limits, work, closing, handler
+            (io, &flusher),
+            path,
+            client,
+            limits,
+            work,
+            closing,
+            handler
         ));
         poll_fn(|context| {
             let result = serving.as_mut().poll(context);
@@ -128,7 +145,7 @@ where
 }
 
 async fn serve_streams<I, H, F>(
-    io: I,
+    (io, flusher): (BatchedIo<I>, &BatchFlusher<I>),
     path: Option<TcpPath>,
     client: ClientKind,
     limits: HttpLimits,
@@ -141,15 +158,16 @@ where
     H: Fn(ServerStream) -> F,
     F: Future<Output = ()>,
 {
-    let unread = Arc::new(UnreadBytes::default());
-    let sizes = if client == ClientKind::Edge {
-        &EDGE_WINDOWS
+    let inboxes = Arc::new(Inboxes::default());
+    let budget = if client == ClientKind::Edge {
+        &EDGE_BUDGET
     } else {
-        &MESH_WINDOWS
+        &MESH_BUDGET
     };
-    let mut windows = WindowTuner::new(sizes, unread.clone());
+    let mut windows = WindowTuner::new(budget, inboxes.clone());
     let pings = ClientPings::default();
-    let io = unread.count_reads(pings.observe(io, client), |_| ());
+    let heads = QueuedHeads::default();
+    let io = heads.observe(pings.observe(io, client));
     // Only a gateway may change a target. A sidecar must forward it as it is.
     let io = RepairedIo::new(io, client == ClientKind::Edge);
     let mut connection = builder(client, path, &limits)
@@ -170,7 +188,10 @@ where
     loop {
         let accepting = poll_fn(|context| {
             let accepted = connection.poll_accept(context);
-            windows.adjust(&mut connection, context);
+            // The data of a stream is measured only once the stream is accepted.
+            if accepted.is_pending() {
+                windows.adjust(&mut connection, &mut flusher.input(), context);
+            }
             if let Some(watch) = watch.as_mut().filter(|_| accepted.is_pending())
                 && watch
                     .poll_abandoned(context, connection.has_streams())
@@ -185,8 +206,9 @@ where
             biased;
             Some(()) = streams.next() => {}
             accepted = accepting => match accepted {
-                Some(Ok((request, respond))) => {
-                    let request = request.map(|stream| RecvBody::new(stream, &unread));
+                Some(Ok((request, stream))) => {
+                    let respond = Responder { stream, heads: heads.clone() };
+                    let request = request.map(|stream| RecvBody::new(stream, &inboxes));
                     streams.push(handler(ServerStream { request, respond, pings: pings.clone() }));
                 }
                 Some(Err(error)) => return Err(error),

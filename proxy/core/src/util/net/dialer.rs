@@ -1,6 +1,6 @@
 //! Opens plain TCP connections to one server, optionally on behalf of a client.
 
-use super::{ConnectError, connect_with, transparent};
+use super::{ConnectError, buffers, connect_with, socket_for, transparent};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -57,7 +57,11 @@ impl Dialer {
     async fn open(&self, address: SocketAddr) -> std::io::Result<TcpStream> {
         let mut stream = match self.source {
             Some(source) => transparent::connect_from(source, address).await?,
-            None => TcpStream::connect(address).await?,
+            None => {
+                let socket = socket_for(address.ip())?;
+                buffers::limit_receive_buffer(&socket, address.ip());
+                socket.connect(address).await?
+            }
         };
         if let Some(header) = &self.proxy_header {
             stream.write_all(header.as_bytes()).await?;

@@ -101,15 +101,13 @@ pub(crate) async fn connect_from(source: IpAddr, destination: SocketAddr) -> io:
             format!("cannot connect from {source} to {destination}: the address families differ"),
         ));
     }
-    bind(source)?.connect(destination).await
+    let socket = bind(source)?;
+    super::buffers::limit_receive_buffer(&socket, destination.ip());
+    socket.connect(destination).await
 }
 
 fn bind(source: IpAddr) -> io::Result<TcpSocket> {
-    let socket = if source.is_ipv4() {
-        TcpSocket::new_v4()?
-    } else {
-        TcpSocket::new_v6()?
-    };
+    let socket = super::socket_for(source)?;
     set_transparent(&SockRef::from(&socket), source)?;
     socket.bind(SocketAddr::new(source, 0))?;
     Ok(socket)

@@ -15,7 +15,7 @@ use std::task::{Context, Poll, ready};
 /// The parts of a message that one system call writes. A chunk has three.
 const BATCH_PARTS: usize = 16;
 /// No more of the body is read while this many bytes wait for the peer.
-const BATCH_BYTES: usize = 64 * 1024;
+const BATCH_BYTES: usize = 16 * 1024;
 
 /// The reason why a message was not written completely.
 #[derive(Debug, thiserror::Error)]
@@ -140,7 +140,11 @@ pub(super) fn upgrade(
             () = peer_lost(&connection) => return connection.lock().stream.reset(),
         };
         match sent {
-            Ok(()) => shut_down(&connection).await,
+            Ok(()) => {
+                shut_down(&connection).await;
+                // The peer may still send, and a gateway closes the socket when this returns.
+                poll_fn(|context| connection.lock().poll_released(context)).await;
+            }
             // The reader delivers what the peer has sent, and then reports the failure.
             Err(WriteError::Io(_)) => {}
             Err(WriteError::Body(_) | WriteError::Length(_)) => abort(&connection).await,

@@ -1,7 +1,7 @@
 //! Applies [`super::path_repair`] to the bytes of an HTTP/2 client.
 
-use super::keepalive::PREFACE;
-use super::path_repair::{Inspection, inspect};
+use crate::transport::frames::PREFACE;
+use crate::transport::path_repair::{Inspection, inspect};
 use bytes::{Buf, BytesMut};
 use std::io::{self, IoSlice};
 use std::pin::Pin;

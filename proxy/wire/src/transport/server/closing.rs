@@ -3,7 +3,7 @@
 //!
 //! Silence proves nothing here: a client that only reads may send no bytes for a long time.
 
-use super::peer::TcpPath;
+use crate::transport::peer::TcpPath;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::{Instant, Interval, MissedTickBehavior};

@@ -9,7 +9,7 @@ const UNLIMITED: u64 = 1 << 60;
 
 /// Returns the resident anonymous memory in bytes. A cgroup's own count would include the page
 /// cache, which the kernel reclaims, and other processes.
-pub(super) fn used() -> io::Result<u64> {
+pub fn used() -> io::Result<u64> {
     let status = fs::read_to_string("/proc/self/status")?;
     let field = status.lines().find_map(|it| it.strip_prefix("RssAnon:"));
     let kibibytes = field.and_then(|it| it.split_whitespace().next()?.parse::<u64>().ok());
@@ -18,12 +18,12 @@ pub(super) fn used() -> io::Result<u64> {
 
 /// Returns the lowest limit in bytes of this process's cgroup and its ancestors. `root` is the
 /// directory that contains `proc` and `sys`.
-pub(super) fn limit(root: &Path) -> io::Result<Option<u64>> {
+pub fn limit(root: &Path) -> io::Result<Option<u64>> {
     let mut limits = Vec::new();
     for line in read_optional(&root.join("proc/self/cgroup"))?.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
         let (mount, files): (_, &[_]) = match fields.next() {
-            // Above `memory.high`, the kernel stalls the process, and Raft with it.
+            // Above `memory.high`, the kernel stalls the process.
             Some("") => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
             // Controllers that share a hierarchy each have a link to its mount point.
             Some(controllers) if controllers.split(',').any(|it| it == "memory") => {

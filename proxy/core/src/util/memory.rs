@@ -1,0 +1,96 @@
+//! Fits stalled streams into the memory limit of the proxy's cgroup, in which the kernel's socket
+//! buffers count too. Without a limit, the kernel sizes those buffers, and no stream is refused.
+
+use std::path::Path;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+/// The stalled streams that every proxy admits. They fit into 128 MiB.
+const MIN_STALLED_STREAMS: usize = 1_024;
+/// A smaller socket buffer would no longer carry several hundred MB/s over loopback.
+const MIN_SOCKET_BUFFER: usize = 32 * 1024;
+/// A larger one would be no faster.
+const MAX_SOCKET_BUFFER: usize = 256 * 1024;
+/// A stalled stream's task, window and last read, with its part of the shared budgets.
+const STREAM_OVERHEAD: usize = 96 * 1024;
+
+static PLAN: LazyLock<Option<MemoryPlan>> = LazyLock::new(|| {
+    let limit = xds_api::runtime::memory::limit(Path::new("/")).ok()??;
+    Some(MemoryPlan::new(usize::try_from(limit).ok()?))
+});
+/// The number of stalled streams, by [`StreamHalf`]. One request may count in both.
+static STALLED: [AtomicUsize; 2] = [const { AtomicUsize::new(0) }; 2];
+
+#[derive(Debug, Clone, Copy)]
+struct MemoryPlan {
+    socket_buffer: usize,
+    max_stalled: usize,
+}
+
+impl MemoryPlan {
+    fn new(limit: usize) -> Self {
+        let socket_buffer =
+            (limit / 4 / MIN_STALLED_STREAMS).clamp(MIN_SOCKET_BUFFER, MAX_SOCKET_BUFFER);
+        Self {
+            socket_buffer,
+            max_stalled: (limit / (socket_buffer + STREAM_OVERHEAD)).max(MIN_STALLED_STREAMS),
+        }
+    }
+}
+
+/// Returns the bytes that a socket should buffer in one direction, if memory is limited.
+pub(super) fn socket_buffer() -> Option<usize> {
+    PLAN.map(|plan| plan.socket_buffer)
+}
+
+/// Returns whether new streams must be refused, because stalled ones fill the memory.
+pub fn is_full() -> bool {
+    PLAN.is_some_and(|plan| {
+        let is_over = |count: &AtomicUsize| count.load(Relaxed) > plan.max_stalled;
+        STALLED.iter().any(is_over)
+    })
+}
+
+/// One direction of an HTTP/2 stream.
+#[derive(Debug, Clone, Copy)]
+pub enum StreamHalf {
+    /// Stalls when its data waits for the peer.
+    Sending,
+    /// Stalls when the peer's data waits for a reader.
+    Receiving,
+}
+
+/// A guard that counts a stream as stalled.
+#[derive(Debug)]
+pub struct StallGuard(StreamHalf);
+
+impl StallGuard {
+    /// Starts counting.
+    pub fn new(half: StreamHalf) -> Self {
+        STALLED[half as usize].fetch_add(1, Relaxed);
+        Self(half)
+    }
+}
+
+impl Drop for StallGuard {
+    fn drop(&mut self) {
+        STALLED[self.0 as usize].fetch_sub(1, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_memory_gives_larger_buffers_and_more_streams() {
+        let plans = [64, 128, 512, 4_096].map(|mebibytes| {
+            let plan = MemoryPlan::new(mebibytes << 20);
+            (plan.socket_buffer >> 10, plan.max_stalled)
+        });
+        assert_eq!(
+            plans,
+            [(32, 1_024), (32, 1_024), (128, 2_340), (256, 11_915)]
+        );
+    }
+}
