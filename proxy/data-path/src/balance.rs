@@ -6,15 +6,22 @@ mod ejection;
 mod endpoint;
 mod failover;
 mod hashing;
+mod failures;
 mod latency;
+mod probe;
+mod history;
+mod lease;
+mod peak_ewma;
 mod circuit_breaker;
 mod slow_start;
 mod tiers;
 
 pub use affinity::Affinities;
 pub(crate) use circuit_breaker::{CircuitPermit, Overloaded, RetryPermit};
-pub(crate) use endpoint::{AttemptOutcome, EndpointLease, EndpointState};
+pub(crate) use endpoint::{AttemptOutcome, EndpointState};
 pub(crate) use hashing::hash;
+pub(crate) use history::Verdict;
+pub(crate) use lease::EndpointLease;
 
 use arc_swap::ArcSwap;
 use circuit_breaker::InFlight;
@@ -101,11 +108,6 @@ impl<T> Balancer<T> {
         self.state.store(Arc::new(next));
     }
 
-    /// Returns the cluster's connect timeout.
-    pub(crate) fn connect_timeout(&self) -> Duration {
-        self.state.load().cluster.connect_timeout
-    }
-
     /// Returns a request's hash key for `pick`: the configured header's hash, or else `client`.
     pub(crate) fn hash_key(&self, client: u64, request: &Parts) -> u64 {
         let state = self.state.load();
@@ -171,12 +173,16 @@ impl<T> Balancer<T> {
         let tier = warm.as_deref().unwrap_or(tier);
         let index = match state.cluster.balancing {
             Balancing::RoundRobin => self.round_robin(tier, usable),
-            Balancing::LeastRequest => two_choices(tier, usable, |a, b| {
-                endpoints[a].weighted_load() < endpoints[b].weighted_load()
+            Balancing::LeastRequest => two_choices(tier, usable).map(|(first, second)| {
+                let load = |index: usize| endpoints[index].weighted_load();
+                if load(second) < load(first) {
+                    second
+                } else {
+                    first
+                }
             }),
-            _ => two_choices(tier, usable, |a, b| {
-                endpoints[a].cheaper_than(&endpoints[b], now)
-            }),
+            _ => two_choices(tier, usable)
+                .map(|pair| peak_ewma::choose(endpoints, pair, [tier, tiers.all()], usable, now)),
         };
         let fallback = || {
             let start = usize::try_from(random).unwrap_or(0) % tier.len().max(1);
@@ -307,12 +313,9 @@ fn contains<T>(tried: &[Arc<EndpointState<T>>], endpoint: &Arc<EndpointState<T>>
     tried.iter().any(|other| Arc::ptr_eq(other, endpoint))
 }
 
-/// Returns the cheaper of two random usable endpoints (Mitzenmacher, "The Power of Two Choices").
-fn two_choices(
-    tier: &[usize],
-    usable: impl Fn(usize) -> bool,
-    cheaper: impl Fn(usize, usize) -> bool,
-) -> Option<usize> {
+/// Returns two random usable endpoints, which may be the same
+/// (Mitzenmacher, "The Power of Two Choices").
+fn two_choices(tier: &[usize], usable: impl Fn(usize) -> bool) -> Option<(usize, usize)> {
     let count = tier.len();
     if count == 0 {
         return None;
@@ -321,16 +324,11 @@ fn two_choices(
     let first = usize::try_from(random >> 32).unwrap_or(0) % count;
     let first = first_usable(tier, first, &usable)?;
     if count == 1 {
-        return Some(tier[first]);
+        return Some((tier[first], tier[first]));
     }
     let step = 1 + usize::try_from(random & 0xffff_ffff).unwrap_or(0) % (count - 1);
     let second = first_usable(tier, (first + step) % count, &usable)?;
-    let (first, second) = (tier[first], tier[second]);
-    Some(if cheaper(second, first) {
-        second
-    } else {
-        first
-    })
+    Some((tier[first], tier[second]))
 }
 
 /// Returns the first usable position at or after `start`, wrapping around.
@@ -372,6 +370,7 @@ impl<T> BalancerState<T> {
         // Per-endpoint data embeds these settings, so rebuild it if they change.
         let previous = previous.filter(|previous| {
             previous.cluster.connect_timeout == cluster.connect_timeout
+                && previous.cluster.last_connect_timeout == cluster.last_connect_timeout
                 && previous.cluster.external == cluster.external
                 && previous.cluster.gateway_tls == cluster.gateway_tls
                 && previous.cluster.is_http2 == cluster.is_http2

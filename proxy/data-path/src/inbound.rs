@@ -43,8 +43,8 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
 /// A local application accepts or refuses at once, unless its backlog is full. The kernel then
-/// drops the SYN, and retransmits it after one and after three seconds.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+/// drops the SYN, and retransmits it a few times. The client may have no other endpoint.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The error reason for a peer that requests a port of a workload other than the one it verified.
 const ANOTHER_WORKLOAD: &str = "another_workload";
 /// The error reason for a peer that requests a port which the dialled port does not lead to.

@@ -4,6 +4,8 @@
 //! to a [`Destination`] under any name, and passes requests to [`Router::route`]. A request goes
 //! through `request` (route and filters), `retry` (retries and failover), `attempt` and `endpoint`.
 
+mod connect_timeout;
+mod verdict;
 mod attempt;
 mod backend_tls;
 mod clusters;

@@ -23,7 +23,7 @@ mod upgrade;
 
 pub use admission::SharedSlots;
 pub use body::compress::{CompressedBody, Encoder};
-pub use body::guard::ResponseGuard;
+pub use body::guard::{ExchangeResources, ResponseGuard};
 pub use body::limits::{PauseLimitedBody, RequestLimits};
 pub use body::replay::RetryBody;
 pub use body::revocation::Revocable;

@@ -1,61 +1,88 @@
-//! Peak EWMA latency, as in Finagle and linkerd: a moving average that jumps to a peak and falls
-//! slowly. It decays towards zero between responses, so that a once-slow endpoint is tried again.
+//! An endpoint's latency: a moving average that jumps to a peak and falls gradually, as in Finagle
+//! and linkerd. It does not decay while requests wait, so it suits requests of any duration.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The latency assumed while an endpoint's first request is in flight. High enough to avoid
-/// flooding it.
-const INITIAL_ESTIMATE: Duration = Duration::from_millis(30);
-/// The time constant: after this long, a sample has about a third of its weight.
-const DECAY: Duration = Duration::from_secs(10);
-/// Samples needed for the full `DECAY`. Fewer decay proportionally faster, because a first response
-/// includes warm-up and would otherwise starve the endpoint for half a minute.
-const FULL_CONFIDENCE_SAMPLES: u32 = 10;
-/// Below this, `1 - x` is within half a percent of `exp(-x)` and cheaper.
-const LINEAR_THRESHOLD: f64 = 0.1;
+/// The weight of a sample in the recent averages.
+const SAMPLE_WEIGHT: f64 = 0.25;
+/// A sample replaces a peak of this age, so that one good probe ends an endpoint's avoidance.
+const STALE_AFTER: Duration = Duration::from_millis(500);
+/// The usual latency starts as the mean of this many samples.
+const FIRST_SAMPLES: u32 = 20;
+/// The time constant with which the usual latency changes after those.
+const USUAL_PERIOD: Duration = Duration::from_secs(600);
+/// A response is late after this multiple of the usual latency. In any steady distribution, fewer
+/// than a third are (Markov's inequality).
+const LATE_FACTOR: f64 = 3.0;
+/// The seconds added to that, which a busy host or a garbage collector may take.
+const LATE_MARGIN: f64 = 0.2;
+/// An attempt that ends without success after this multiple of the usual latency has timed out.
+const OVERDUE_FACTOR: f64 = 1.5;
+/// The seconds added to that. Quicker cancellations, as of hedged requests, are no timeouts.
+const OVERDUE_MARGIN: f64 = 0.02;
 
+/// All latencies are in seconds.
 #[derive(Debug, Default)]
-pub(super) struct PeakEwma {
-    seconds: f64,
+pub(super) struct LatencyEstimate {
+    /// The peak EWMA, and the time of its last sample.
+    recent: Option<(f64, Instant)>,
+    usual: f64,
     samples: u32,
-    /// The time of the last sample.
-    updated_at: Option<Instant>,
+    /// The share of recent attempts that were late.
+    late_rate: f64,
 }
 
-impl PeakEwma {
-    /// Returns the estimated latency in seconds. `busy` means that requests are in flight. An idle
-    /// endpoint without samples gets zero, so that it is tried first.
-    pub(super) fn get(&self, now: Instant, busy: bool) -> f64 {
-        match self.updated_at {
-            Some(at) => self.seconds * self.decay_factor(at, now),
-            None if busy => INITIAL_ESTIMATE.as_secs_f64(),
-            None => 0.0,
-        }
+impl LatencyEstimate {
+    pub(super) fn recent(&self) -> Option<f64> {
+        self.recent.map(|(seconds, _)| seconds)
+    }
+
+    pub(super) fn is_late(&self, seconds: f64) -> bool {
+        seconds > LATE_FACTOR * self.usual + LATE_MARGIN
+    }
+
+    /// Returns whether most recent attempts were late, as when requests queue up.
+    pub(super) fn is_mostly_late(&self) -> bool {
+        self.late_rate > 0.5
     }
 
     pub(super) fn add(&mut self, seconds: f64, now: Instant) {
-        self.seconds = match self.updated_at {
-            Some(at) if seconds < self.seconds => {
-                let factor = self.decay_factor(at, now);
-                self.seconds * factor + seconds * (1.0 - factor)
-            }
-            _ => seconds,
+        self.count_late(self.samples > 0 && self.is_late(seconds));
+        let (peak, updated_at) = self.recent.unwrap_or((seconds, now));
+        let age = (now - updated_at).as_secs_f64();
+        let weight = (age / STALE_AFTER.as_secs_f64()).clamp(SAMPLE_WEIGHT, 1.0);
+        self.recent = Some((seconds.max(peak + weight * (seconds - peak)), now));
+
+        let weight = if self.samples < FIRST_SAMPLES {
+            self.samples += 1;
+            1.0 / f64::from(self.samples)
+        } else {
+            (age / USUAL_PERIOD.as_secs_f64()).min(1.0 / f64::from(FIRST_SAMPLES))
         };
-        self.samples = (self.samples + 1).min(FULL_CONFIDENCE_SAMPLES);
-        self.updated_at = Some(now);
+        self.usual += weight * (seconds - self.usual);
     }
 
-    /// Returns the remaining weight of a sample taken at `at`.
-    fn decay_factor(&self, at: Instant, now: Instant) -> f64 {
-        let time_constant =
-            DECAY.as_secs_f64() * f64::from(self.samples) / f64::from(FULL_CONFIDENCE_SAMPLES);
-        let age = now.saturating_duration_since(at).as_secs_f64() / time_constant;
-        if age < LINEAR_THRESHOLD {
-            1.0 - age
+    /// Adds the duration of a failed or cancelled attempt, which can only raise the estimate.
+    /// Returns whether the attempt was overdue.
+    pub(super) fn add_lower_bound(&mut self, seconds: f64, now: Instant) -> bool {
+        let limit = if self.samples == 0 {
+            LATE_MARGIN
         } else {
-            (-age).exp()
+            OVERDUE_FACTOR * self.usual + OVERDUE_MARGIN
+        };
+        let is_overdue = seconds > limit;
+        if is_overdue {
+            self.count_late(true);
         }
+        if is_overdue || self.samples == 0 {
+            self.recent = Some((self.recent().unwrap_or(0.0).max(seconds), now));
+        }
+        is_overdue
+    }
+
+    fn count_late(&mut self, is_late: bool) {
+        self.late_rate += SAMPLE_WEIGHT * (f64::from(is_late) - self.late_rate);
     }
 }
 
@@ -63,33 +90,17 @@ impl PeakEwma {
 mod tests {
     use super::*;
 
-    const SECOND: Duration = Duration::from_secs(1);
-
-    /// Returns the estimate after `samples` samples of one second and an idle period.
-    fn after(samples: u32, idle: Duration) -> f64 {
-        let (mut latency, now) = (PeakEwma::default(), Instant::now());
-        (0..samples).for_each(|_| latency.add(1.0, now));
-        latency.get(now + idle, false)
-    }
-
     #[test]
-    fn latency_decays_faster_with_few_samples() {
-        assert!((0.989..0.991).contains(&after(10, SECOND / 10)));
-        assert!((0.36..0.37).contains(&after(10, 10 * SECOND)));
-        assert!((0.36..0.37).contains(&after(1, SECOND)));
-        assert!(after(1, 6 * SECOND) < 0.003);
-    }
-
-    #[test]
-    fn peak_applies_immediately_and_improvement_gradually() {
-        let (mut latency, now) = (PeakEwma::default(), Instant::now());
-        assert_eq!(latency.get(now, false), 0.0);
-        assert_eq!(latency.get(now, true), INITIAL_ESTIMATE.as_secs_f64());
-        (0..FULL_CONFIDENCE_SAMPLES).for_each(|_| latency.add(0.01, now));
-        latency.add(1.0, now);
-        assert_eq!(latency.get(now, true), 1.0);
-        latency.add(0.01, now + SECOND);
-        let later = latency.get(now + SECOND, true);
-        assert!((0.90..0.92).contains(&later), "{later}");
+    fn a_peak_applies_at_once_and_falls_gradually_unless_it_is_stale() {
+        let (mut latency, now) = (LatencyEstimate::default(), Instant::now());
+        for (sample, at, expected) in [
+            (1.0, now, 1.0),
+            (9.0, now, 9.0),
+            (1.0, now, 7.0),
+            (1.0, now + STALE_AFTER, 1.0),
+        ] {
+            latency.add(sample, at);
+            assert_eq!(latency.recent(), Some(expected));
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Load balancer tests without IO: endpoints and outcomes in, picks out.
 #![allow(clippy::unwrap_used)]
 
+mod incidents;
 mod meshes;
 
 use super::*;
@@ -77,6 +78,7 @@ fn pick_counts<T>(balancer: &Balancer<T>, count: u64, now: Instant) -> HashMap<u
     let mut picked = HashMap::new();
     for key in 0..count {
         let lease = balancer.pick(now, hash(&key.to_le_bytes()), &[]).unwrap();
+        lease.skip_recording();
         *picked
             .entry(lease.state.endpoint.address.port())
             .or_default() += 1;
@@ -194,7 +196,10 @@ fn slow_endpoint_gets_fewer_requests() {
     for _ in 0..50 {
         let lease = balancer.pick(now, 0, &[]).unwrap();
         let slow = lease.state.endpoint.address.port() == 1;
-        lease.record_response(now + if slow { SECOND } else { SECOND / 1_000 });
+        lease.record(
+            Verdict::Success,
+            now + if slow { SECOND } else { SECOND / 1_000 },
+        );
     }
     let picked = pick_counts(&balancer, 1_000, now + SECOND / 2);
     assert!(picked.get(&1).copied().unwrap_or(0) < 10, "{picked:?}");
@@ -212,7 +217,7 @@ fn sequential_picks(
         let lease = balancer.pick(now, 0, &[]).unwrap();
         let port = lease.state.endpoint.address.port();
         now += latency(port);
-        lease.record_response(now);
+        lease.record(Verdict::Success, now);
         *picked.entry(port).or_default() += 1;
     }
     picked
@@ -252,7 +257,10 @@ fn slow_first_response_is_soon_forgotten() {
     for _ in 0..3 {
         let lease = balancer.pick(now, 0, &tried).unwrap();
         tried.push(lease.state.clone());
-        lease.record_response(now + slow(lease.state.endpoint.address.port()));
+        lease.record(
+            Verdict::Success,
+            now + slow(lease.state.endpoint.address.port()),
+        );
     }
     let ports: HashSet<u16> = tried
         .iter()
@@ -273,10 +281,26 @@ fn connect_time_does_not_count_as_latency() {
     let now = Instant::now();
     let lease = balancer.pick(now, 0, &[]).unwrap();
     lease.record_connected(now + SECOND);
-    lease.record_response(now + SECOND + SECOND / 100);
+    lease.record(Verdict::Success, now + SECOND + SECOND / 100);
     let state = lease.state.clone();
     drop(lease);
-    assert!((0.009..0.011).contains(&state.latency(now + SECOND)));
+    assert!((0.009..0.011).contains(&state.history().latency.recent().unwrap()));
+}
+
+#[test]
+fn slow_uploads_and_pinned_requests_do_not_count_against_an_endpoint() {
+    let (balancer, now) = (
+        balancer(Balancing::PeakEwma, n_endpoints(1)),
+        Instant::now(),
+    );
+    let upload = balancer.pick(now, 0, &[]).unwrap();
+    let assess = || upload.state.history().assess(now + SECOND);
+    assert_eq!(assess().waited, 1.0);
+    upload.set_awaits_client(true);
+    assert_eq!(assess().waited, 0.0);
+    upload.record_cancelled(now + SECOND);
+    EndpointLease::pinned(upload.state.clone()).record(Verdict::Failure, now);
+    assert!(!assess().failures.is_failing());
 }
 
 #[test]

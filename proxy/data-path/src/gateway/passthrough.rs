@@ -18,8 +18,10 @@ use proxy_rules::snapshot::{GatewayListener, MeshProtocol};
 use proxy_wire::http::Failure;
 use proxy_wire::tcp::{FirstLine, Stream, relay};
 
-/// Endpoints are on the gateway's own network.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The client's proxy gives up sooner if it has another endpoint.
+const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Controllers are on the gateway's own network, and any of them will do.
+const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Relays a connection, whose ClientHello is still unread, until both sides have closed.
 pub(super) async fn serve(client: &EdgeClient, mut stream: Stream, server_name: &str) {
@@ -60,7 +62,7 @@ async fn connect(
         return connect_to_controller(client).await;
     }
     let address = find_endpoint(client, listener, server_name, record)?;
-    let connected = net::connect(address, CONNECT_TIMEOUT).await;
+    let connected = net::connect(address, ENDPOINT_TIMEOUT).await;
     connected.map_err(|_| Failure::Connect)
 }
 
@@ -95,7 +97,7 @@ async fn connect_to_controller(client: &EdgeClient) -> Result<TcpStream, Failure
         let addresses = system_lookup(&controller).await.into_iter();
         let addresses = addresses.map(|address| SocketAddr::new(address, controller.port));
         if let Ok(stream) = Dialer::new(addresses.collect())
-            .connect(CONNECT_TIMEOUT)
+            .connect(CONTROLLER_TIMEOUT)
             .await
         {
             return Ok(stream);

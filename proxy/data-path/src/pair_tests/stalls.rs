@@ -209,6 +209,37 @@ async fn posts_to_an_unreachable_host_fail_while_gets_fail_over() {
     assert_eq!(&status, b"HTTP/1.1 503");
 }
 
+#[tokio::test]
+async fn a_paused_endpoint_gets_the_last_attempt_if_the_other_refuses() {
+    if skip_unless_root() {
+        return;
+    }
+    isolate();
+    for protocol in [Protocol::Http1, Protocol::Tcp] {
+        let application = echo_server();
+        let pair = ProxyPair::new(application, protocol).await;
+        pair.cluster(|cluster| {
+            cluster.connect_timeout = Duration::from_millis(100);
+            cluster.last_connect_timeout = TEST_TIMEOUT;
+        });
+        let mut refusing = endpoint("127.0.0.1:1".parse().unwrap(), None);
+        refusing.priority = 1;
+        pair.endpoints(vec![
+            endpoint(application, Some(pair.mesh.port())),
+            refusing,
+        ]);
+        drop_packets(&pair, "-A");
+        let mut post = tokio::spawn(apps::send_raw(pair.listen, POST));
+        assert!(
+            timeout(Duration::from_millis(700), &mut post)
+                .await
+                .is_err()
+        );
+        drop_packets(&pair, "-D");
+        assert!(post.await.unwrap().starts_with("HTTP/1.1 200 "));
+    }
+}
+
 /// Begins a response, and then hangs.
 async fn hang(mut stream: TcpStream) {
     stream.read_exact(&mut [0; 24]).await.unwrap();

@@ -3,7 +3,8 @@
 use super::clusters::ClusterBalancer;
 use super::endpoint::EndpointClient;
 use super::retry_policy::is_gateway_error;
-use crate::balance::{AttemptOutcome, CircuitPermit, EndpointLease};
+use super::verdict;
+use crate::balance::{AttemptOutcome, CircuitPermit, EndpointLease, EndpointState, Verdict};
 use futures_util::future::Either;
 use http::request::Parts;
 use http::{Request, Response};
@@ -12,8 +13,11 @@ use proxy_core::telemetry::metrics::{InFlightGuard, is_grpc_server_error};
 use proxy_wire::http::{
     Body, BoxedRequest, ExchangeError, Failure, RequestLimits, RetryBody, Upgrade, grpc_status,
 };
-use std::pin::pin;
-use std::sync::Weak;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -84,18 +88,22 @@ pub(super) struct AttemptLimits {
 }
 
 /// Sends a request to one endpoint. `original` is `None` for a mirrored request.
+/// `has_alternative` returns whether another endpoint could replace one that is slow to connect.
 pub(super) async fn send_attempt(
     cluster: &ClusterBalancer,
     lease: EndpointLease<EndpointClient>,
     request: BoxedRequest,
     limits: AttemptLimits,
     original: Option<&ReplayableRequest>,
+    has_alternative: impl Fn(&Arc<EndpointState<EndpointClient>>) -> bool,
 ) -> (Result<Response<Body>, ExchangeError>, Attempt) {
     let mut load = InFlightGuard::begin(&lease.state.data.load, Instant::now());
+    let is_connecting = AtomicBool::new(false);
     let queue = || {
         let permit = cluster.try_pending().map_err(|_| Failure::Overloaded)?;
+        is_connecting.store(true, Relaxed);
         Ok(ConnectingGuard {
-            lease: &lease,
+            is_connecting: &is_connecting,
             _permit: permit,
         })
     };
@@ -106,11 +114,12 @@ pub(super) async fn send_attempt(
                 && original.is_some_and(|it| it.parts.method.is_idempotent()))
                 || cluster.has_other(std::slice::from_ref(&lease.state)))
     };
-    let (target, connect_timeout) = (&lease.state.data, cluster.connect_timeout());
     let deadline = limits.timeout.and_then(|it| Instant::now().checked_add(it));
     let result = {
         // Pinned, so that the large future is not copied.
-        let sending = pin!(target.exchange(request, connect_timeout, queue, may_fail_over));
+        let sending = pin!(lease.state.data.exchange(request, queue, may_fail_over));
+        let has_alternative = || has_alternative(&lease.state);
+        let sending = supervise(sending, &lease, original, &is_connecting, &has_alternative);
         let sending = match original.and_then(|it| it.parts.extensions.get::<RequestLimits>()) {
             None => Either::Left(sending),
             // Boxed, so that it takes no space in the tasks of other requests.
@@ -134,11 +143,13 @@ pub(super) async fn send_attempt(
     {
         lease.skip_recording();
     } else if let Some(outcome) = classify_outcome(&result) {
-        match &result {
-            Ok(_) => lease.record_response(now),
-            Err(_) => lease.record_failure(now),
-        }
+        lease.record(
+            result.as_ref().map_or(Verdict::Failure, verdict::of_head),
+            now,
+        );
         ejected_until = cluster.report(&lease.state, outcome, now);
+    } else {
+        lease.skip_recording();
     }
     if let Ok(response) = &result {
         load.on_response(now, is_success(response));
@@ -155,15 +166,46 @@ pub(super) async fn send_attempt(
     )
 }
 
+/// Follows what an exchange waits for. Keeps the waits for a connection and for the client out of
+/// the endpoint's latency, and ends the former if another endpoint should be tried.
+fn supervise<R>(
+    mut exchange: Pin<&mut impl Future<Output = Result<R, ExchangeError>>>,
+    lease: &EndpointLease<EndpointClient>,
+    original: Option<&ReplayableRequest>,
+    is_connecting: &AtomicBool,
+    has_alternative: &impl Fn() -> bool,
+) -> impl Future<Output = Result<R, ExchangeError>> {
+    let upload =
+        original.and_then(|request| request.body.as_ref().filter(|_| !request.is_upgrade()));
+    let mut failover = None;
+    poll_fn(move |context| {
+        if let Poll::Ready(result) = exchange.as_mut().poll(context) {
+            return Poll::Ready(result);
+        }
+        if is_connecting.load(Relaxed) {
+            let start = || Box::pin(lease.state.data.timeout.failover(has_alternative));
+            let expired = failover.get_or_insert_with(start).as_mut().poll(context);
+            return expired.map(|()| Err(Failure::Connect.into()));
+        }
+        if failover.take().is_some() {
+            lease.record_connected(Instant::now());
+        }
+        if let Some(upload) = upload {
+            lease.set_awaits_client(upload.awaits_client());
+        }
+        Poll::Pending
+    })
+}
+
 /// A guard for a request that waits for a connection.
 struct ConnectingGuard<'a> {
-    lease: &'a EndpointLease<EndpointClient>,
+    is_connecting: &'a AtomicBool,
     _permit: CircuitPermit,
 }
 
 impl Drop for ConnectingGuard<'_> {
     fn drop(&mut self) {
-        self.lease.record_connected(Instant::now());
+        self.is_connecting.store(false, Relaxed);
     }
 }
 

@@ -1,6 +1,7 @@
 //! The load balancer of each cluster. Destinations share it, and it outlives changes to them.
 
 use super::Router;
+use super::connect_timeout::ConnectTimeout;
 use super::destination::{BoundBackend, Destination};
 use super::endpoint::EndpointClient;
 use super::external::ExternalClient;
@@ -48,10 +49,11 @@ impl Router {
         let metrics = &self.shared.metrics;
         let new_client = |endpoint: &Endpoint| {
             let load = metrics.loads().cluster(name).locality(&endpoint.locality);
-            let timeout = cluster.connect_timeout;
             let mut client = match cluster.external.clone() {
                 Some(config) => {
-                    EndpointClient::external(ExternalClient::new(self, config, timeout), load)
+                    let timeout = ConnectTimeout::new(cluster, endpoint);
+                    let client = ExternalClient::new(self, config, timeout.limit);
+                    EndpointClient::external(client, timeout, load)
                 }
                 None => EndpointClient::new(cluster, endpoint, &self.shared, load),
             };
@@ -108,6 +110,23 @@ impl Router {
                 .revalidated(subscription, deadline)
                 .await;
         }
+        self.has_untried(backend, tried)
+    }
+
+    /// Returns whether an endpoint could replace `current`, which is slow to connect. One may have
+    /// appeared since the attempt began.
+    pub(super) fn has_alternative(
+        &self,
+        destination: &Destination,
+        backend: &BoundBackend,
+        tried: &TriedEndpoints,
+        current: &Arc<EndpointState<EndpointClient>>,
+    ) -> bool {
+        self.revalidate(destination);
+        self.has_untried(backend, &tried.iter().chain([current]).cloned().collect())
+    }
+
+    fn has_untried(&self, backend: &BoundBackend, tried: &TriedEndpoints) -> bool {
         self.balancer(&backend.name, &self.shared.snapshot(Arc::clone));
         backend
             .cluster

@@ -1,12 +1,14 @@
 //! Opens an opaque (TCP) connection, with failover to another endpoint if one is unreachable.
 
 use super::clusters::{ClusterBalancer, TriedEndpoints};
+use super::connect_timeout::SlowEndpoint;
 use super::destination::{BoundBackends, Destination};
 use super::endpoint::{EndpointClient, OpaqueError};
 use super::{ClientInfo, Router};
-use crate::balance::{AttemptOutcome, CircuitPermit, EndpointLease};
+use crate::balance::{AttemptOutcome, CircuitPermit, EndpointLease, Verdict};
 use proxy_core::telemetry::metrics::ConnectionGuard;
 use proxy_core::telemetry::record::{DENIED, Record};
+use proxy_core::util::memory;
 use proxy_wire::http::TunnelError;
 use proxy_wire::tcp::Stream;
 use std::sync::Weak;
@@ -49,19 +51,39 @@ impl Router {
         let permit = cluster
             .try_connection()
             .map_err(|_| OpaqueError::Unavailable("the maxConnections limit is reached"))?;
-        let timeout = cluster.connect_timeout();
+        if memory::is_full() {
+            return Err(OpaqueError::Unavailable(
+                "stalled streams fill the proxy's memory",
+            ));
+        }
         let mut tried = TriedEndpoints::new();
-        let mut refreshed = false;
+        let (mut refreshed, mut slow, mut resumed) = (false, SlowEndpoint::None, None);
         loop {
-            let lease = cluster
-                .pick(Instant::now(), client.hash, &tried)
+            let lease = resumed
+                .take()
+                .map(EndpointLease::pinned)
+                .or_else(|| cluster.pick(Instant::now(), client.hash, &tried))
                 .ok_or(OpaqueError::Unavailable("the service has no endpoints"))?;
             record.attempt(&lease.state.endpoint);
             let on_connected = || lease.record_connected(Instant::now());
             let host = (record.host.clone(), client.dialled.as_deref());
-            let connected = match lease.state.data.backend_tls() {
-                Some(tls) if destination.originates_tls => tls.connect(timeout).await,
-                _ => lease.state.data.connect(timeout, host, on_connected).await,
+            let (endpoint, timeout) = (&lease.state.data, lease.state.data.timeout);
+            let connecting = async {
+                match endpoint.backend_tls() {
+                    Some(tls) if destination.originates_tls => tls.connect(timeout.limit).await,
+                    _ => endpoint.connect(timeout.limit, host, on_connected).await,
+                }
+            };
+            let is_last = refreshed && tried.len() + 1 >= MAX_ATTEMPTS;
+            let has_alternative =
+                || !is_last && self.has_alternative(destination, backend, &tried, &lease.state);
+            let connected = tokio::select! {
+                biased;
+                connected = connecting => connected,
+                () = timeout.failover(has_alternative) => {
+                    slow.remember(&lease.state);
+                    Err(OpaqueError::Unavailable("the endpoint is slow to connect"))
+                }
             };
             record.is_reported_by_server = lease.state.data.reports_traffic();
             if let Some(until) = report_outcome(cluster, &lease, &connected) {
@@ -87,7 +109,10 @@ impl Router {
             tried.push(lease.state.clone());
             if tried.len() >= MAX_ATTEMPTS || !cluster.has_other(&tried) {
                 if refreshed || !self.refresh_endpoints(destination, backend, &tried).await {
-                    return Err(error);
+                    resumed = slow.resume();
+                    if resumed.is_none() {
+                        return Err(error);
+                    }
                 }
                 refreshed = true;
             }
@@ -109,7 +134,8 @@ fn report_outcome(
     }
     let outcome = match connected {
         Ok(_) => {
-            lease.record_response(now);
+            lease.record(Verdict::Success, now);
+            lease.record_end(Verdict::Success);
             AttemptOutcome::Success
         }
         // A policy denial does not reflect the endpoint's health.
@@ -118,7 +144,7 @@ fn report_outcome(
             return None;
         }
         Err(_) => {
-            lease.record_failure(now);
+            lease.record(Verdict::Failure, now);
             AttemptOutcome::GatewayFailure
         }
     };

@@ -1,6 +1,7 @@
 //! The per-endpoint client: sends requests and opens connections over the endpoint's transport.
 
 use super::backend_tls::BackendTls;
+use super::connect_timeout::ConnectTimeout;
 use super::external::ExternalClient;
 use super::gateway::GatewayBackend;
 use super::listing::EndpointListing;
@@ -27,6 +28,7 @@ use xds_api::runtime::path::encode_non_ascii;
 #[derive(Debug)]
 pub(super) struct EndpointClient {
     transport: EndpointTransport,
+    pub(super) timeout: ConnectTimeout,
     /// The counters of the locality that the endpoint had when it was added.
     pub(super) load: Arc<LocalityLoad>,
     /// Set if this proxy is a gateway.
@@ -82,17 +84,24 @@ impl EndpointClient {
         shared: &WorkerContext,
         load: Arc<LocalityLoad>,
     ) -> Self {
+        let timeout = ConnectTimeout::new(cluster, endpoint);
         Self {
-            transport: EndpointTransport::new(cluster, endpoint, shared),
+            transport: EndpointTransport::new(cluster, endpoint, timeout.limit, shared),
+            timeout,
             load,
             gateway: None,
             is_remote: endpoint.is_remote(),
         }
     }
 
-    pub(super) fn external(client: ExternalClient, load: Arc<LocalityLoad>) -> Self {
+    pub(super) fn external(
+        client: ExternalClient,
+        timeout: ConnectTimeout,
+        load: Arc<LocalityLoad>,
+    ) -> Self {
         Self {
             transport: EndpointTransport::External(Box::new(client)),
+            timeout,
             load,
             gateway: None,
             is_remote: false,
@@ -108,10 +117,10 @@ impl EndpointClient {
     pub(super) async fn exchange<Q>(
         &self,
         mut request: BoxedRequest,
-        timeout: Duration,
         queue: impl Fn() -> Result<Q, Failure>,
         may_fail_over: impl Fn() -> bool,
     ) -> Result<Response<Body>, ExchangeError> {
+        let timeout = self.timeout.limit;
         if let Some(backend) = &self.gateway {
             backend.convert(&mut request);
         }
@@ -221,8 +230,12 @@ fn encode_target(request: &mut BoxedRequest) {
 }
 
 impl EndpointTransport {
-    fn new(cluster: &Cluster, endpoint: &Endpoint, shared: &WorkerContext) -> Self {
-        let connect_timeout = cluster.connect_timeout;
+    fn new(
+        cluster: &Cluster,
+        endpoint: &Endpoint,
+        connect_timeout: Duration,
+        shared: &WorkerContext,
+    ) -> Self {
         let (tasks, metrics) = (shared.tasks.clone(), shared.metrics.clone());
         let Some(address) = &endpoint.mesh else {
             let dialer = Dialer::new(vec![endpoint.address]);

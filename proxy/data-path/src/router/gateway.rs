@@ -39,10 +39,11 @@ impl GatewayBackend {
         shared: &WorkerContext,
         load: &Arc<LocalityLoad>,
     ) -> Self {
-        let (timeout, external) = (cluster.connect_timeout, cluster.external.as_ref());
+        let external = cluster.external.as_ref();
         let settings = cluster.gateway_tls.as_ref().filter(|_| external.is_none());
         let tls = settings.map(|settings| {
             let carrier = EndpointClient::new(cluster, endpoint, shared, load.clone());
+            let timeout = carrier.timeout.limit;
             BackendTls::new(settings, carrier, endpoint.address, timeout, shared)
         });
         Self {

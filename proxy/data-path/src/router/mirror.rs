@@ -146,6 +146,7 @@ impl MirrorRequest {
             request,
             AttemptLimits::default(),
             None,
+            |_| false,
         );
         let (Ok(response), _attempt) = sending.await else {
             return "failed";

@@ -3,13 +3,15 @@
 use super::attempt::{Attempt, ReplayableRequest};
 use super::destination::{BoundRoute, Destination};
 use super::retry::RequestSender;
+use super::verdict::OpenResponse;
 use super::{ClientInfo, Router, session};
-use crate::balance::CircuitPermit;
+use crate::balance::{CircuitPermit, Verdict};
 use http::header::CONTENT_LENGTH;
 use http::request::Parts;
 use http::{HeaderValue, Request, Response};
 use proxy_core::telemetry::record::{Record, RecordKind};
 use proxy_core::telemetry::recorder::Recorder;
+use proxy_core::util::memory;
 use proxy_rules::filter::FilterContext;
 use proxy_rules::redirect::{ListenerOrigin, redirect};
 use proxy_rules::snapshot::{DirectResponse, Route, RouteAction};
@@ -178,6 +180,10 @@ impl Router {
                 let backend = backend.ok_or(Failure::NoBackend)?;
                 recorder.set_backend(&backend.name, &backend.requests);
                 let cluster = cluster.ok_or(Failure::NoBackend)?;
+                if memory::is_full() {
+                    backend.load.record_drop();
+                    return Err(Failure::OutOfCapacity);
+                }
                 let permit = cluster.try_request().map_err(|_| {
                     backend.load.record_drop();
                     Failure::Overloaded
@@ -240,6 +246,10 @@ impl Forwarding<'_> {
         } = self.sender;
         // The timeout covers only the handshake of an upgrade such as WebSocket.
         let is_upgraded = upgrade.is_some_and(|upgrade| upgrade.is_accepted_by(response.status()));
+        if is_upgraded {
+            // A reset is an ordinary end of such a connection.
+            attempt.lease.record_end(Verdict::Success);
+        }
         recorder.record.server_reason = reported_by_server(response.headers());
         strip_response_hop_by_hop(&mut response);
         for filters in [&backend.filters, &forward.filters, &self.route.filters] {
@@ -254,7 +264,10 @@ impl Forwarding<'_> {
         let deadline = deadline.into_iter().chain(of_attempt).min();
         ResponseGuard::new(recorder)
             .with_deadline(deadline.filter(|_| !is_upgraded))
-            .with_resources((attempt.lease, self.permit))
+            .with_resources(OpenResponse {
+                lease: attempt.lease,
+                _permit: self.permit,
+            })
             .attach(response)
     }
 }

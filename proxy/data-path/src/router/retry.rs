@@ -4,15 +4,17 @@
 use super::Router;
 use super::attempt::{Attempt, AttemptLimits, ReplayableRequest, is_success, send_attempt};
 use super::clusters::{ClusterBalancer, TriedEndpoints};
+use super::connect_timeout::SlowEndpoint;
 use super::destination::{BoundBackend, Destination};
 use super::endpoint::EndpointClient;
 use super::retry_policy::{is_retriable_grpc_status, should_retry};
 use super::session::SessionEndpoint;
 use super::spans::{end_attempt_span, start_attempt_span};
+use super::verdict;
 use crate::balance::EndpointLease;
 use http::Response;
 use proxy_core::telemetry::record::Record;
-use proxy_rules::snapshot::{Forward, RetryPolicy};
+use proxy_rules::snapshot::Forward;
 use proxy_wire::http::{
     Body, BoxedRequest, ConnectionAuth, ExchangeError, Failure, grpc_status, is_grpc,
 };
@@ -108,8 +110,18 @@ impl RequestSender<'_> {
                 let (result, attempt) = sending.await?;
                 (result, Some(attempt))
             };
-            let retriable = should_retry(policy, &result)
-                || (max_retries > 0 && has_retriable_trailers(policy, &mut result));
+            let mut retriable = should_retry(policy, &result);
+            if !retriable
+                && max_retries > 0
+                && let Some(status) = status_in_trailers(&mut result)
+            {
+                retriable = is_retriable_grpc_status(&policy.on, status);
+                if let Some(attempt) = &attempt {
+                    attempt
+                        .lease
+                        .record_end(verdict::of_grpc_status(Some(status)));
+                }
+            }
             if retries > 0 && !retriable && result.as_ref().is_ok_and(is_success) {
                 self.count_retry("succeeded");
             }
@@ -174,6 +186,7 @@ impl RequestSender<'_> {
         let auth = original.parts.extensions.get::<ConnectionAuth>();
         let mut remaining = MAX_FAILOVER_ENDPOINTS;
         let (mut resent, mut refreshed) = (false, false);
+        let mut slow = SlowEndpoint::None;
         loop {
             let lease = self
                 .pick(auth, preferred.take(), tried)
@@ -183,13 +196,23 @@ impl RequestSender<'_> {
             record.is_reported_by_server = lease.state.data.is_native_sidecar();
             request.body_mut().track(record, &router.shared.traffic);
             start_attempt_span(record, &mut request);
-            let sending = send_attempt(cluster, lease, request, limits, Some(original));
+            let is_last = refreshed && remaining == 1;
+            let sending =
+                send_attempt(cluster, lease, request, limits, Some(original), |current| {
+                    !is_last
+                        && original.is_replayable()
+                        && router.has_alternative(destination, backend, tried, current)
+                });
             let (mut result, attempt) = sending.await;
             record.is_reported_by_server = attempt.lease.state.data.reports_traffic();
             if let Some(until) = attempt.ejected_until.clone() {
                 router.shared.traffic.eject(record, until);
             }
             end_attempt_span(record, &mut result);
+            // Every other failure to connect returns the request as unsent.
+            if matches!(result, Err(ExchangeError::Failed(Failure::Connect))) {
+                slow.remember(&attempt.lease.state);
+            }
             let result = match result {
                 Err(ExchangeError::Failed(failure))
                     if failure.is_safe_to_retry() && original.is_replayable() =>
@@ -211,10 +234,17 @@ impl RequestSender<'_> {
                             if already_refreshed
                                 || !router.refresh_endpoints(destination, backend, tried).await
                             {
-                                return Ok((Err(failure), attempt));
+                                preferred = slow.resume();
+                                if preferred.is_none() {
+                                    return Ok((Err(failure), attempt));
+                                }
                             }
                         }
-                        remaining = MAX_FAILOVER_ENDPOINTS;
+                        remaining = if preferred.is_some() {
+                            1
+                        } else {
+                            MAX_FAILOVER_ENDPOINTS
+                        };
                     }
                     request = unsent;
                 }
@@ -249,7 +279,7 @@ impl RequestSender<'_> {
         let pinned =
             auth.and_then(|auth| cluster.find(|client| client.has_pinned_connection(auth)));
         match pinned.or(preferred) {
-            Some(endpoint) => Some(EndpointLease::new(endpoint, Instant::now())),
+            Some(endpoint) => Some(EndpointLease::pinned(endpoint)),
             None => cluster.pick(Instant::now(), self.key, tried),
         }
     }
@@ -263,16 +293,12 @@ fn final_result(
     Ok((result?, attempt.ok_or(Failure::NoEndpoint)?))
 }
 
-/// Returns whether a gRPC response without messages has a retriable status in its trailers. Servers
-/// that send custom headers put the status there.
-fn has_retriable_trailers(
-    policy: &RetryPolicy,
-    result: &mut Result<Response<Body>, Failure>,
-) -> bool {
+/// Returns the status in the trailers of a gRPC response without messages. Servers that send custom
+/// headers put the status there.
+fn status_in_trailers(result: &mut Result<Response<Body>, Failure>) -> Option<u32> {
     let trailers = match result {
         Ok(response) if is_grpc(response.headers()) => response.body_mut().peek_trailers(),
         _ => None,
     };
-    let status = trailers.and_then(grpc_status);
-    status.is_some_and(|status| is_retriable_grpc_status(&policy.on, status))
+    trailers.and_then(grpc_status)
 }

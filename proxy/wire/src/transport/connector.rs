@@ -147,7 +147,14 @@ impl MtlsConnector {
         let open = |address| self.open_at(address, context.deny_list(), client.clone(), timeout);
         let tls = match remote.filter(|remote| !remote.gateways.is_empty()) {
             // Boxed, so that it takes no space in the connections to local endpoints.
-            Some(remote) => Box::pin(gateways::dial_any(&remote.gateways, timeout, open)).await?,
+            Some(remote) => {
+                Box::pin(gateways::dial_any(
+                    &remote.gateways,
+                    remote.connect_timeout,
+                    open,
+                ))
+                .await?
+            }
             None => {
                 let mut retries = usize::from(self.is_application_port) * APPLICATION_PORT_RETRIES;
                 loop {

@@ -15,6 +15,7 @@ use proxy_core::config::HostPort;
 const MIN_ATTEMPTS: usize = 3;
 
 /// Returns the first connection that `open` establishes, at the gateways in random order.
+/// `timeout` applies to resolving their names.
 pub(super) async fn dial_any<T, F: Future<Output = Result<T, DialError>>>(
     gateways: &[HostPort],
     timeout: Duration,

@@ -25,13 +25,15 @@ const MAX_CONNECTIONS: usize = 1_024;
 /// The pool size up to which connections are added only to keep streams apart.
 const MAX_SPREAD: usize = 8;
 /// The limit on such connections in the process, including retired ones that still have streams.
-/// Each has its own flow control window.
+/// Each has its own buffers.
 const MAX_TOTAL_SPREAD: usize = 64;
 static SPREAD_BUDGET: Semaphore = Semaphore::const_new(MAX_TOTAL_SPREAD);
 /// The interval between failed attempts to add such a connection.
 const SPREAD_BACKOFF: Duration = Duration::from_secs(5);
 /// How long a tunnel waits for such a connection: three round trips between continents.
 const SPREAD_TIMEOUT: Duration = Duration::from_millis(500);
+/// The rest of a timeout that is worth another connection attempt.
+const MIN_REDIAL_TIME: Duration = Duration::from_secs(1);
 /// The connections that a stream tries. After a server's GOAWAY, each turns out to be closing.
 pub(crate) const MAX_LEASE_ATTEMPTS: usize = MAX_SPREAD + 3;
 
@@ -82,13 +84,20 @@ pub struct Http2Pool {
     limits: HttpLimits,
     tasks: Tasks,
     connections: Mutex<Vec<PoolEntry>>,
-    /// Serializes connection attempts, and holds the time and error of the last one if it failed.
-    connect_lock: Arc<tokio::sync::Mutex<Option<(Instant, DialError)>>>,
+    /// Serializes connection attempts, and holds the last one if it failed.
+    connect_lock: Arc<tokio::sync::Mutex<Option<FailedDial>>>,
     /// Held while a connection is added to keep streams apart, and during the backoff. A stream
     /// without any connection does not wait for it. True if the last attempt failed.
     spread_lock: Arc<tokio::sync::Mutex<bool>>,
     /// Whether the last connection attempt reached a sidecar with the current protocol revision.
     is_current_sidecar: AtomicBool,
+}
+
+#[derive(Debug)]
+struct FailedDial {
+    at: Instant,
+    has_timed_out: bool,
+    error: DialError,
 }
 
 #[derive(Debug)]
@@ -220,28 +229,39 @@ impl Http2Pool {
         receiver
     }
 
-    async fn lease_slow(self: &Arc<Self>, timeout: Duration) -> Result<StreamLease, DialError> {
+    async fn lease_slow(self: &Arc<Self>, mut timeout: Duration) -> Result<StreamLease, DialError> {
         let started = Instant::now();
         let mut last_failure = self.connect_lock.clone().lock_owned().await;
         if let Some(lease) = self.try_lease(timeout) {
             return Ok(lease);
         }
         // Share a failed attempt's error with its waiters, or each would dial a dead address in
-        // turn.
-        if let Some((_, error)) = last_failure.as_ref().filter(|(at, _)| *at >= started) {
-            return Err(error.clone());
+        // turn. One that joined late still gets the rest of its own timeout.
+        if let Some(failure) = last_failure
+            .as_ref()
+            .filter(|failure| failure.at >= started)
+        {
+            timeout = timeout.saturating_sub(started.elapsed());
+            if !failure.has_timed_out || timeout < MIN_REDIAL_TIME {
+                return Err(failure.error.clone());
+            }
         }
         let (sender, receiver) = oneshot::channel();
         let pool = self.clone();
         // The attempt outlives its caller. Otherwise, requests with a timeout shorter than a
         // handshake would never get a connection.
         self.tasks.spawn(async move {
+            let dialled = Instant::now();
             let opened = pool.open(timeout, None).await;
             let error = opened.as_ref().err();
             if error.is_some() {
                 pool.is_current_sidecar.store(false, Relaxed);
             }
-            *last_failure = error.map(|error| (Instant::now(), error.clone()));
+            *last_failure = error.map(|error| FailedDial {
+                at: Instant::now(),
+                has_timed_out: dialled.elapsed() >= timeout,
+                error: error.clone(),
+            });
             sender.send(opened).ok();
         });
         let gone = ConnectError::Closed(io::ErrorKind::Interrupted);

@@ -8,12 +8,17 @@ use crate::http::headers::grpc_status;
 use bytes::Bytes;
 use http::Response;
 use http_body::{Body as _, Frame};
-use proxy_core::telemetry::record::{EndReason, RecordKind};
+use proxy_core::telemetry::record::{EndReason, Record, RecordKind};
 use proxy_core::telemetry::recorder::{GRPC_CANCELLED, GRPC_UNKNOWN, Recorder};
-use std::any::Any;
 use std::pin::Pin;
 use std::task::Context;
 use tokio::time::{Instant, Sleep};
+
+/// Leases and permits that an exchange holds until it ends.
+pub trait ExchangeResources: std::fmt::Debug + Send {
+    /// Receives the record of the ended exchange.
+    fn on_end(&self, record: &Record);
+}
 
 /// A guard that completes the request's record when it is dropped with the response body.
 #[derive(Debug)]
@@ -24,8 +29,7 @@ pub struct ResponseGuard {
     pub(in crate::http) complete: bool,
     /// Set if the protocol sends its status at the end of the body.
     embedded: Option<Box<EmbeddedStatus>>,
-    /// Leases and permits to release at the end.
-    _resources: Option<Box<dyn Any + Send>>,
+    resources: Option<Box<dyn ExchangeResources>>,
 }
 
 impl ResponseGuard {
@@ -36,7 +40,7 @@ impl ResponseGuard {
             deadline: None,
             complete: false,
             embedded: None,
-            _resources: None,
+            resources: None,
         }
     }
 
@@ -47,8 +51,8 @@ impl ResponseGuard {
     }
 
     /// Holds `resources` until the exchange ends.
-    pub fn with_resources(mut self, resources: impl Any + Send) -> Self {
-        self._resources = Some(Box::new(resources));
+    pub fn with_resources(mut self, resources: impl ExchangeResources + 'static) -> Self {
+        self.resources = Some(Box::new(resources));
         self
     }
 
@@ -124,6 +128,14 @@ impl ResponseGuard {
         record.reason.get_or_insert(EndReason::Cancelled);
         if record.kind == RecordKind::Grpc {
             record.grpc_status.get_or_insert(GRPC_CANCELLED);
+        }
+    }
+}
+
+impl Drop for ResponseGuard {
+    fn drop(&mut self) {
+        if let Some(resources) = &self.resources {
+            resources.on_end(&self.recorder.record);
         }
     }
 }

@@ -32,6 +32,8 @@ struct SharedBuffer {
     too_large: bool,
     /// Whether further replays have been ruled out.
     released: bool,
+    /// Whether the last poll found no frame.
+    is_starved: bool,
     ended: bool,
     failed: bool,
 }
@@ -63,6 +65,7 @@ impl RetryBody {
                 size: 0,
                 too_large: false,
                 released: false,
+                is_starved: false,
                 ended: false,
                 failed: false,
             })),
@@ -83,6 +86,11 @@ impl RetryBody {
         shared.ended || shared.source.is_end_stream()
     }
 
+    /// Returns whether the latest reader waits for the client.
+    pub fn awaits_client(&self) -> bool {
+        self.shared().is_starved
+    }
+
     /// Rules out further replays. The buffer is freed once the latest reader has consumed it.
     pub fn release(&self) {
         self.shared().released = true;
@@ -92,6 +100,7 @@ impl RetryBody {
     pub fn body(&self) -> Body {
         let mut shared = self.shared();
         shared.latest += 1;
+        shared.is_starved = false;
         if let Some(waker) = shared.waker.take() {
             waker.wake();
         }
@@ -122,7 +131,9 @@ impl RetryBody {
         if shared.ended {
             return Poll::Ready(None);
         }
-        let Poll::Ready(frame) = Pin::new(&mut shared.source).poll_frame(context) else {
+        let frame = Pin::new(&mut shared.source).poll_frame(context);
+        shared.is_starved = frame.is_pending();
+        let Poll::Ready(frame) = frame else {
             shared.waker = Some(context.waker().clone());
             return Poll::Pending;
         };
