@@ -38,6 +38,7 @@ fn the_demo_passes_its_checks() {
     assert!(failed.is_empty(), "{failed:#?}");
     let name = |check: &Value| check["name"].as_str().map(str::to_owned);
     let names = checks.iter().filter_map(name);
+    assert!(names.clone().any(|name| name == "avoids-failing-replica"));
     let matrix = names.filter(|name| name.starts_with("matrix-")).count();
     assert_eq!(matrix, MATRIX_CHECKS, "{checks:#?}");
     for check in checks {

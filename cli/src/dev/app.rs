@@ -14,6 +14,7 @@ pub(crate) mod tally;
 mod web;
 
 pub(crate) use banner::CLOSED_AFTER_GREETING;
+pub(crate) use server::FAILING_REPLICA_HEADER;
 
 use std::os::unix::process::CommandExt;
 use std::time::Duration;

@@ -3,6 +3,7 @@
 
 mod controllers;
 mod denied;
+mod failing_replica;
 mod failover;
 mod first_byte;
 mod gateway;
@@ -222,6 +223,7 @@ enum CheckGroup {
     Traffic,
     Wire,
     Split,
+    FailingReplica,
     Denied,
     Xfcc,
     FirstByte,
@@ -237,11 +239,12 @@ enum CheckGroup {
 /// The order matters: the outage check's idle destination is called early and then not until the
 /// end, and strict mTLS stays on after its check.
 #[rustfmt::skip]
-const GROUPS: [(CheckGroup, &str, &[&str]); 12] = [
+const GROUPS: [(CheckGroup, &str, &[&str]); 13] = [
     (CheckGroup::Controllers, "controllers and leader election", &["controllers"]),
     (CheckGroup::Traffic, "every protocol over IPv4 and IPv6", &traffic::NAMES),
     (CheckGroup::Wire, "encryption on the wire", &["tls13-on-the-wire"]),
     (CheckGroup::Split, "weighted traffic split", &["split-90-10"]),
+    (CheckGroup::FailingReplica, "load balancing around a failing replica", &[failing_replica::NAME]),
     (CheckGroup::Denied, "authorization of a denied identity", &["denied-identity"]),
     (CheckGroup::Xfcc, "forged x-forwarded-client-cert header", &["forged-xfcc"]),
     (CheckGroup::FirstByte, "server-first protocol", &["server-first-first-byte"]),
@@ -259,6 +262,7 @@ impl CheckGroup {
             CheckGroup::Traffic => traffic::run(args, mesh).await,
             CheckGroup::Wire => encryption::run(mesh).await,
             CheckGroup::Split => split::run(args, mesh).await,
+            CheckGroup::FailingReplica => failing_replica::run(mesh).await,
             CheckGroup::Denied => denied::run(mesh).await,
             CheckGroup::Xfcc => xfcc::run(mesh).await,
             CheckGroup::FirstByte => first_byte::run(mesh).await,

@@ -317,7 +317,7 @@ impl ServicePort {
 
     /// Returns whether only the checks need this destination.
     pub(crate) fn is_check_only(self) -> bool {
-        self == IDLE || FRESH.contains(&self)
+        self == IDLE || self == DEGRADED || FRESH.contains(&self)
     }
 
     const fn api_alias(service: &'static str) -> ServicePort {
@@ -338,6 +338,8 @@ pub(crate) const GREETER_GRPC: ServicePort = NATIVE.greeter_grpc();
 pub(crate) const BANNER_TCP: ServicePort = NATIVE.banner_tcp();
 /// A destination that the outage check calls once, and then not until all controllers are down.
 pub(crate) const IDLE: ServicePort = ServicePort::api_alias("idle");
+/// A destination of which a check makes one replica fail. No other check shares its balancer.
+pub(crate) const DEGRADED: ServicePort = ServicePort::api_alias("degraded");
 
 /// Destinations that the failover check calls for the first time, one for each disruption.
 pub(crate) const FRESH: [ServicePort; 4] = [
@@ -351,5 +353,5 @@ pub(crate) const FRESH: [ServicePort; 4] = [
 pub(crate) fn targets(sets: &[WorkloadSet]) -> Vec<ServicePort> {
     let apps = proxyless_apps(sets).map(ProxylessApps::greeter_grpc);
     let all = sets.iter().flat_map(WorkloadSet::targets).chain(apps);
-    all.chain([IDLE]).chain(FRESH).collect()
+    all.chain([IDLE, DEGRADED]).chain(FRESH).collect()
 }

@@ -1,6 +1,7 @@
 //! The demo API: HTTP/1, HTTP/2 and WebSocket on one port. Replies name the server and the client.
 
 use std::convert::Infallible;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
@@ -26,6 +27,10 @@ use super::{app_tls, serve};
 
 /// Maximum size of a request body or a WebSocket message.
 const BODY_LIMIT: usize = 1 << 20;
+/// The request header that names a replica, which then responds with 500 at once.
+pub(crate) const FAILING_REPLICA_HEADER: &str = "x-failing-replica";
+/// The time that the other replicas take for such a request. Real work is slower than an error.
+const WORK_TIME: Duration = Duration::from_millis(10);
 
 pub(super) async fn run(args: &Api) -> Outcome {
     let name = args.server.name.as_str();
@@ -67,10 +72,7 @@ async fn handle(
     mut request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     if !request.headers().contains_key(header::SEC_WEBSOCKET_KEY) {
-        return Ok(match read_request(&name, request).await {
-            Ok(reply) => json(&reply),
-            Err(error) => text(StatusCode::BAD_REQUEST, error),
-        });
+        return Ok(respond(&name, request).await);
     }
     Ok(match create_response_with_body(&request, Full::default) {
         Ok(response) => {
@@ -81,6 +83,22 @@ async fn handle(
         }
         Err(error) => text(StatusCode::BAD_REQUEST, error.to_string()),
     })
+}
+
+/// Responds to a request that is not a WebSocket handshake.
+async fn respond(name: &str, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    let failing = request.headers().get(FAILING_REPLICA_HEADER).cloned();
+    let reply = match read_request(name, request).await {
+        Ok(reply) => reply,
+        Err(error) => return text(StatusCode::BAD_REQUEST, error),
+    };
+    if let Some(failing) = failing {
+        if failing == name {
+            return text(StatusCode::INTERNAL_SERVER_ERROR, format!("{name} fails"));
+        }
+        tokio::time::sleep(WORK_TIME).await;
+    }
+    json(&reply)
 }
 
 /// Reads a request's body, and builds the reply of the server `name`.

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{
-    DataPlane, FRESH, FRESH_PROXYLESS, GATEWAY, GREETER, GUEST, HTTP, HTTP2, IDLE, NAMESPACE,
-    ProxylessApps, SECURE, SETS, SPLIT, WEB, Workload, WorkloadSet, proxyless_apps,
+    DEGRADED, DataPlane, FRESH, FRESH_PROXYLESS, GATEWAY, GREETER, GUEST, HTTP, HTTP2, IDLE,
+    NAMESPACE, ProxylessApps, SECURE, SETS, SPLIT, WEB, Workload, WorkloadSet, proxyless_apps,
 };
 
 const MAILLE_API: &str = "maille.dev/v1alpha1";
@@ -20,7 +20,7 @@ pub(crate) fn objects(sets: &[WorkloadSet]) -> Vec<Value> {
 /// Returns the objects that only the checks need.
 pub(crate) fn check_objects(sets: &[WorkloadSet]) -> Vec<Value> {
     let http = [("http", HTTP.number, Some("http"))];
-    let aliases = FRESH.iter().chain([&IDLE]);
+    let aliases = FRESH.iter().chain([&IDLE, &DEGRADED]);
     let mut objects: Vec<_> = aliases
         .map(|it| service(it.service, json!({"app": "api"}), &http))
         .collect();
