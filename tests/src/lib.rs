@@ -60,4 +60,4 @@ pub mod bug_report;
 pub mod check;
 pub use clients::{admin, client, load};
 pub use servers::authorizer;
-pub use servers::{application, backend, collector, dns, issuer, opaque, tls, wire};
+pub use servers::{application, backend, collector, dns, issuer, opaque, replica, tls, wire};

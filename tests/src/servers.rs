@@ -4,6 +4,7 @@ pub mod tls;
 pub mod dns;
 pub mod backend;
 pub mod application;
+pub mod replica;
 pub mod opaque;
 pub mod collector;
 pub mod issuer;

@@ -16,6 +16,7 @@ pub(crate) mod retry_conditions;
 pub(crate) mod retries;
 pub(crate) mod services;
 pub(crate) mod sessions;
+mod failing_replicas;
 mod from_linkerd;
 mod scale_up;
 pub(crate) mod timeouts;
