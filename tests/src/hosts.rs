@@ -6,7 +6,7 @@ mod link;
 mod pair;
 
 pub use isolation::run_in_netns;
-pub use link::WideAreaLink;
+pub use link::{LinkProfile, WideAreaLink};
 pub use pair::{Bulk, HostPair, Transfer, Via};
 
 use std::fs::File;

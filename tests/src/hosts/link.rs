@@ -15,26 +15,45 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{Host, OUTSIDE_ADDRESS, shell};
 
-/// Half of the round trip.
-const DELAY: Duration = Duration::from_millis(10);
-/// 50 Mbit/s in each direction, so that the link limits a transfer, and the CPU does not.
-const BYTE_TIME: Duration = Duration::from_nanos(160);
-/// The link drops a packet that would wait for longer than a round trip.
-const MAX_QUEUE: Duration = Duration::from_millis(20);
 const MTU: usize = 1_500;
 
-/// A link with a round trip of 20 ms. Dropping it disconnects the hosts.
+/// The properties of a link. It drops a packet that would wait for longer than a round trip.
+#[derive(Debug, Clone, Copy)]
+pub struct LinkProfile {
+    pub round_trip: Duration,
+    /// The rate in each direction.
+    pub megabits_per_second: u32,
+    /// The fraction of the packets that is lost in each direction.
+    pub loss: f64,
+}
+
+/// A link between two hosts. Dropping it disconnects them.
 #[derive(Debug)]
 pub struct WideAreaLink {
     _relays: JoinSet<io::Result<()>>,
 }
 
 impl WideAreaLink {
-    /// Routes the packets between two hosts over a new link, which loses the fraction `loss` in
-    /// each direction. TCP uses `congestion_control`. Fails if the kernel lacks that, or TUN.
+    /// Like [`WideAreaLink::connect_with`], with a round trip of 20 ms and the given `loss`.
     pub async fn connect(
-        [first, second]: [&Host; 2],
+        hosts: [&Host; 2],
         loss: f64,
+        congestion_control: &str,
+    ) -> anyhow::Result<Self> {
+        let profile = LinkProfile {
+            round_trip: Duration::from_millis(20),
+            // The link must limit a transfer, and the CPU must not.
+            megabits_per_second: 50,
+            loss,
+        };
+        Self::connect_with(hosts, profile, congestion_control).await
+    }
+
+    /// Routes the packets between two hosts over a new link. TCP uses `congestion_control`. Fails
+    /// if the kernel lacks that, or TUN.
+    pub async fn connect_with(
+        [first, second]: [&Host; 2],
+        profile: LinkProfile,
         congestion_control: &str,
     ) -> anyhow::Result<Self> {
         let mut relays = JoinSet::new();
@@ -42,7 +61,7 @@ impl WideAreaLink {
             let table = to.to_string().replace('.', "");
             let name = format!("to{table}");
             let device = open_tun(&name).context("cannot create a TUN device")?;
-            relays.spawn(relay(device, loss));
+            relays.spawn(relay(device, profile));
             let divert = format!(
                 "ip link set {name} up txqueuelen 5000
                 cd /proc/sys/net/ipv4; echo 1 > ip_forward
@@ -76,18 +95,20 @@ fn open_tun(name: &str) -> io::Result<AsyncFd<File>> {
 }
 
 /// Returns each packet to the kernel when it is due.
-async fn relay(device: AsyncFd<File>, loss: f64) -> io::Result<()> {
-    // `MAX_QUEUE` bounds the channel.
+async fn relay(device: AsyncFd<File>, profile: LinkProfile) -> io::Result<()> {
+    let byte_time = Duration::from_micros(8) / profile.megabits_per_second;
+    let (delay, max_queue) = (profile.round_trip / 2, profile.round_trip);
+    // `max_queue` bounds the channel.
     let (sender, mut in_flight) = mpsc::unbounded_channel::<(Instant, Vec<u8>)>();
     let receive = async {
         let (mut buffer, mut busy_until) = ([0; MTU], Instant::now());
         loop {
             let read = device.async_io(Interest::READABLE, |mut it| it.read(&mut buffer));
             let (size, now) = (read.await?, Instant::now());
-            if busy_until <= now + MAX_QUEUE && !rand::random_bool(loss) {
-                busy_until = busy_until.max(now) + BYTE_TIME * size as u32;
+            if busy_until <= now + max_queue && !rand::random_bool(profile.loss) {
+                busy_until = busy_until.max(now) + byte_time * size as u32;
                 sender
-                    .send((busy_until + DELAY, buffer[..size].to_vec()))
+                    .send((busy_until + delay, buffer[..size].to_vec()))
                     .ok();
             }
         }

@@ -1,0 +1,56 @@
+//! Tells blocked streams from slow ones, so that no test depends on the machine's speed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use tokio::time::{sleep, timeout};
+
+use crate::TIMEOUT;
+
+/// Streams that are still for this long have filled their buffers. An error only weakens a test.
+const FILLED_AFTER: Duration = Duration::from_millis(500);
+/// Streams that are still for this long are blocked, even on a busy machine.
+const BLOCKED_AFTER: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A count of the reads and writes on all streams of a client.
+#[derive(Clone, Default)]
+pub(crate) struct Progress(Arc<AtomicUsize>);
+
+impl Progress {
+    pub(super) fn record(&self) {
+        self.0.fetch_add(1, Relaxed);
+    }
+
+    /// Waits until backpressure has stopped every sender.
+    pub(crate) async fn await_backpressure(&self) -> anyhow::Result<()> {
+        let stopped = timeout(TIMEOUT, self.still_for(FILLED_AFTER)).await;
+        stopped.context("the senders of stalled streams do not stop")
+    }
+
+    /// Awaits `work` for as long as any stream makes progress.
+    pub(crate) async fn unless_blocked<T>(
+        &self,
+        work: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<T> {
+        tokio::select! {
+            result = work => result,
+            () = self.still_for(BLOCKED_AFTER) => bail!("blocked for {BLOCKED_AFTER:?}"),
+        }
+    }
+
+    async fn still_for(&self, period: Duration) {
+        let mut still = Duration::ZERO;
+        while still < period {
+            let before = self.0.load(Relaxed);
+            sleep(POLL_INTERVAL).await;
+            if self.0.load(Relaxed) == before {
+                still += POLL_INTERVAL;
+            } else {
+                still = Duration::ZERO;
+            }
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! A mesh in which a client reaches the server's sidecar through its own sidecar or a gateway.
+
+mod launcher;
+mod manifests;
+
+use anyhow::ensure;
+use maille_tests::cluster::Cluster;
+use maille_tests::gateway::GATEWAY;
+use maille_tests::hosts::{Host, start_network};
+use maille_tests::mesh::{NAMESPACE, policy};
+use maille_tests::sidecar::{Sidecar, SidecarSpec};
+use maille_tests::{client, proc_stats, wait};
+use serde_json::json;
+use tokio::runtime::Handle;
+
+use crate::TIMEOUT;
+use crate::application::{Client, Listeners, Server};
+use launcher::Launcher;
+
+/// The limit of a gateway on the streams of an HTTP/2 connection.
+const GATEWAY_STREAMS: usize = 128;
+/// Below the limit of a sidecar, so that the stream after a thousand others shares a connection.
+const SIDECAR_STREAMS: usize = 600;
+
+/// The proxy through which the client enters the mesh.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Entry {
+    Sidecar,
+    Gateway,
+}
+
+/// Declares a module with one test for each [`Entry`], which `$check` takes first. With `on_hosts`,
+/// the tests need root, and may call [`Setup::start_on_hosts`].
+macro_rules! test_entries {
+    ($name:ident, $check:ident($($argument:expr),*)) => {
+        mod $name {
+            use super::*;
+
+            #[tokio::test]
+            async fn sidecars() -> anyhow::Result<()> {
+                $check(Entry::Sidecar, $($argument),*).await
+            }
+
+            #[tokio::test]
+            async fn gateway() -> anyhow::Result<()> {
+                $check(Entry::Gateway, $($argument),*).await
+            }
+        }
+    };
+    ($name:ident, on_hosts $check:ident($($argument:expr),*)) => {
+        mod $name {
+            use super::*;
+
+            #[test]
+            fn sidecars() {
+                maille_tests::hosts::run_in_netns($check(Entry::Sidecar, $($argument),*));
+            }
+
+            #[test]
+            fn gateway() {
+                maille_tests::hosts::run_in_netns($check(Entry::Gateway, $($argument),*));
+            }
+        }
+    };
+}
+pub(crate) use test_entries;
+
+/// The description of a [`Testbed`].
+pub(crate) struct Setup {
+    pub(crate) client: Launcher,
+    pub(crate) server: Launcher,
+    /// The number of sidecars in front of the one server.
+    pub(crate) replicas: usize,
+    pub(crate) connect_timeout: Option<&'static str>,
+    entry: Entry,
+}
+
+/// A running mesh, whose proxies start without connections. Dropping it stops them.
+pub(crate) struct Testbed {
+    pub(crate) client: Client,
+    entry: Sidecar,
+    pub(crate) replicas: Vec<Sidecar>,
+    _cluster: Cluster,
+}
+
+impl Setup {
+    pub(crate) fn new(entry: Entry) -> Self {
+        Self {
+            client: Launcher::default(),
+            server: Launcher::default(),
+            replicas: 1,
+            connect_timeout: None,
+            entry,
+        }
+    }
+
+    /// Starts the mesh on loopback.
+    pub(crate) async fn start(self) -> anyhow::Result<Testbed> {
+        self.start_with(Cluster::bootstrap(1).await?).await
+    }
+
+    /// Starts the mesh, and also returns the client's host and the server's.
+    pub(crate) async fn start_on_hosts(mut self) -> anyhow::Result<(Testbed, [Host; 2])> {
+        let cluster = start_network().await?;
+        let (client, server) = tokio::try_join!(
+            Host::create(&cluster, "client", 21, ""),
+            Host::create(&cluster, "server", 22, ""),
+        )?;
+        self.client.move_to(&client).await?;
+        self.server.move_to(&server).await?;
+        Ok((self.start_with(cluster).await?, [client, server]))
+    }
+
+    async fn start_with(self, cluster: Cluster) -> anyhow::Result<Testbed> {
+        proc_stats::raise_open_files()?;
+        let (listeners, application) = (Listeners::allocate(), Listeners::allocate());
+        let (spec, manifest, streams) = match self.entry {
+            Entry::Sidecar => (
+                SidecarSpec::client(NAMESPACE, manifests::CALLER),
+                manifests::caller(listeners),
+                SIDECAR_STREAMS,
+            ),
+            Entry::Gateway => (
+                SidecarSpec::gateway(NAMESPACE, GATEWAY),
+                manifests::gateway(listeners),
+                GATEWAY_STREAMS,
+            ),
+        };
+        let mut objects = vec![manifests::service(), manifest];
+        if let Some(timeout) = self.connect_timeout {
+            objects.push(policy(
+                manifests::SERVICE,
+                &json!({"connectTimeout": timeout}),
+            ));
+        }
+        let index = cluster.apply(&objects.join("\n---\n")).await?;
+
+        let server = self
+            .server
+            .runtime
+            .spawn(async move { Server::start(application) })
+            .await??;
+        let mut replicas = Vec::new();
+        for number in 0..self.replicas {
+            let spec = manifests::replica(number, application);
+            let replica = self.server.launch(&cluster, spec).await?;
+            await_registration(&replica).await?;
+            replicas.push(replica);
+        }
+        // The client's proxy starts last, so that its first configuration has every endpoint.
+        let entry = self.client.launch(&cluster, spec).await?;
+        entry.wait_for_ack(&cluster, index).await?;
+        Ok(Testbed {
+            client: Client::new(server, listeners, self.client.runtime, streams),
+            entry,
+            replicas,
+            _cluster: cluster,
+        })
+    }
+}
+
+impl Testbed {
+    /// Fails if a proxy has exited.
+    pub(crate) fn ensure_alive(&mut self) -> anyhow::Result<()> {
+        let proxies = self.replicas.iter_mut().chain([&mut self.entry]);
+        proxies
+            .flat_map(|proxy| &mut proxy.process)
+            .try_for_each(|process| process.ensure_alive())
+    }
+}
+
+/// Starts a server, and returns a client that reaches it without a mesh.
+pub(crate) fn direct_client() -> anyhow::Result<Client> {
+    proc_stats::raise_open_files()?;
+    let listeners = Listeners::allocate();
+    let server = Server::start(listeners)?;
+    Ok(Client::new(
+        server,
+        listeners,
+        Handle::current(),
+        SIDECAR_STREAMS,
+    ))
+}
+
+async fn await_registration(replica: &Sidecar) -> anyhow::Result<()> {
+    wait::until("the replica is registered", TIMEOUT, async || {
+        let response = client::get(replica.metrics, "/registered").await?;
+        ensure!(response.status == 200, "{}", response.body);
+        Ok(())
+    })
+    .await
+}
