@@ -7,7 +7,7 @@ use std::path::Path;
 use maille_tests::binaries::Binaries;
 use serde_json::{Value, json};
 
-use crate::certificates::{COMMON_NAME, IDENTITY};
+use crate::certificates::{self, IDENTITY};
 use crate::comparison::envoy::{self, extension};
 use crate::comparison::policy::RoutePolicy;
 use crate::pair::{Addresses, Hop, ProxyPair};
@@ -35,7 +35,8 @@ pub(crate) fn start(
             } else {
                 &mut chain
             };
-            mesh_side["transport_socket"] = transport_socket(name, hop, directory);
+            mesh_side["transport_socket"] =
+                certificates::envoy_socket(directory, hop.is_client, hop.has_http2_link(name));
             let address = envoy::address(listen);
             listeners.push(json!({"name": name, "address": address, "filter_chains": [chain]}));
             clusters.push(cluster);
@@ -72,24 +73,4 @@ fn cluster(name: &str, hop: &Hop, upstreams: &[SocketAddr]) -> Value {
         });
     }
     cluster
-}
-
-fn transport_socket(name: &str, hop: &Hop, directory: &Path) -> Value {
-    let file = |name: &str| json!({"filename": directory.join(name)});
-    let mut config = if hop.is_client {
-        let kind = extension("transport_sockets.tls.v3.UpstreamTlsContext");
-        json!({"@type": kind, "sni": COMMON_NAME})
-    } else {
-        let kind = extension("transport_sockets.tls.v3.DownstreamTlsContext");
-        json!({"@type": kind, "require_client_certificate": true})
-    };
-    let leaf = json!({"certificate_chain": file("cert.pem"), "private_key": file("key.pem")});
-    config["common_tls_context"] = json!({
-        // A client's default is TLS 1.2. Envoy has no setting for the cipher of TLS 1.3.
-        "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"},
-        "tls_certificates": [leaf],
-        "validation_context": {"trusted_ca": file("ca.pem")},
-        "alpn_protocols": [if hop.has_http2_link(name) { "h2" } else { "http/1.1" }],
-    });
-    json!({"name": "tls", "typed_config": config})
 }

@@ -7,7 +7,7 @@ use aws_lc_rs::rsa::PublicKeyComponents;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine as _};
 use serde_json::Value;
 
-use crate::certificates::COMMON_NAME;
+use crate::certificates::{self, COMMON_NAME};
 use crate::comparison::policy::{AUDIENCE, RETRIES, ROLE, RoutePolicy};
 use crate::pair::{Addresses, Hop, ProxyPair};
 
@@ -46,14 +46,7 @@ pub(crate) fn start(
     backends: &[Addresses],
     policy: Option<&RoutePolicy>,
 ) -> anyhow::Result<ProxyPair> {
-    let read = |name| std::fs::read_to_string(directory.join(name));
-    let (bundle, ca) = (
-        directory.join(format!("{name}.pem")),
-        directory.join("ca.pem"),
-    );
-    std::fs::write(&bundle, read("cert.pem")? + &read("key.pem")?)?;
-    let (bundle, ca) = (bundle.display(), ca.display());
-    let tls = format!("ssl crt {bundle} ca-file {ca} verify required");
+    let tls = certificates::haproxy_options(directory);
     let entry = Addresses::free();
     let mut pair = ProxyPair::new(name, entry);
     for (index, hop) in Hop::between(entry, backends, multiplexes)
