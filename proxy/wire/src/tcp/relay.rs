@@ -14,25 +14,34 @@ use std::task::{Context, Poll, ready};
 /// Relays until both directions have ended. `first_line` checks the client's bytes for a hidden
 /// HTTP request. If `revoked` completes, both sides are reset with a `PermissionDenied` error.
 pub async fn relay(
-    mut client: Stream,
-    mut server: Stream,
+    client: Stream,
+    server: Stream,
     first_line: FirstLine,
     metrics: &ConnectionMetrics,
     revoked: impl Future<Output = ()>,
 ) -> io::Result<()> {
+    let mut sides = ResetOnDrop {
+        client,
+        server,
+        is_complete: false,
+    };
+    let (client, server) = (&mut sides.client, &mut sides.server);
     let mut up = Flow::new(first_line, &metrics.read);
     let mut down = Flow::new(FirstLine::DONE, &metrics.written);
     let both = poll_fn(|context| {
-        let up = up.poll(&mut client, &mut server, context);
+        let up = up.poll(client, server, context);
         let up = up.map_err(|error| error.blame(Side::Client, Side::Server))?;
-        let down = down.poll(&mut server, &mut client, context);
+        let down = down.poll(server, client, context);
         ready!(down.map_err(|error| error.blame(Side::Server, Side::Client)))?;
         up.map(Ok)
     });
     let (broken, error) = tokio::select! {
         biased;
         result = both => match result {
-            Ok(()) => return Ok(()),
+            Ok(()) => {
+                sides.is_complete = true;
+                return Ok(());
+            }
             Err(failure) => failure,
         },
         () = revoked => {
@@ -42,13 +51,28 @@ pub async fn relay(
     };
     // Boxed, so that the tasks of idle connections stay small.
     match broken {
-        Some(Side::Client) => Box::pin(up.deliver_rest(&mut client, &mut server)).await,
-        Some(Side::Server) => Box::pin(down.deliver_rest(&mut server, &mut client)).await,
+        Some(Side::Client) => Box::pin(up.deliver_rest(client, server)).await,
+        Some(Side::Server) => Box::pin(down.deliver_rest(server, client)).await,
         None => {}
     }
-    client.reset();
-    server.reset();
     Err(error)
+}
+
+/// Resets both sides of a relay that has failed, or was dropped with its HTTP/2 connection. After a
+/// normal close, a truncated stream would look complete.
+struct ResetOnDrop {
+    client: Stream,
+    server: Stream,
+    is_complete: bool,
+}
+
+impl Drop for ResetOnDrop {
+    fn drop(&mut self) {
+        if !self.is_complete {
+            self.client.reset();
+            self.server.reset();
+        }
+    }
 }
 
 #[derive(Clone, Copy)]

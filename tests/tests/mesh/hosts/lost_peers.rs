@@ -201,9 +201,10 @@ fn idle_and_busy_connections_to_a_dead_peer_are_closed() {
         first.server.write_all(b"lost").await?;
         second.client.write_all(b"lost").await?;
         for (name, mut ends) in [("sidecar", first), ("gateway", second)] {
-            let end = await_end(&mut ends.client).await.context(name)?;
-            ensure!(end == ErrorKind::ConnectionReset, "{name}: {end}");
-            await_end(&mut ends.server).await.context(name)?;
+            for side in [&mut ends.client, &mut ends.server] {
+                let end = await_end(side).await.context(name)?;
+                ensure!(end == ErrorKind::ConnectionReset, "{name}: {end}");
+            }
         }
         Ok(())
     });
