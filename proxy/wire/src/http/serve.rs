@@ -219,10 +219,8 @@ pub async fn send_final_response(
         {
             Ok(_) if is_empty => return,
             // Not CANCEL, which a client would attribute to itself.
-            Ok(stream) => {
-                let head = respond.heads.track(stream.stream_id());
-                transport::SendBody::new(stream, body, Reason::INTERNAL_ERROR).after(head)
-            }
+            Ok(stream) => transport::SendBody::new(stream, body, Reason::INTERNAL_ERROR)
+                .after_head(respond.heads),
             Err(error) => return tracing::debug!(%error, "cannot send the response"),
         }
     };

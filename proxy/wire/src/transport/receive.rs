@@ -7,12 +7,17 @@ use h2::RecvStream;
 use http_body::{Body, Frame, SizeHint};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
+
+/// The data that a stream may hold beyond its window.
+const MAX_FIRST_FRAME: usize = 2 * 1024;
 
 /// The body of an HTTP/2 stream: data, then trailers.
 #[derive(Debug)]
 pub struct RecvBody {
-    /// `None` if the stream ended with its head.
+    /// A small frame that came with the head.
+    first: Option<Bytes>,
+    /// `None` if nothing follows that, as in most requests.
     inbox: Option<Inbox>,
     data_ended: bool,
     pub(super) meter: StreamMeter,
@@ -20,8 +25,9 @@ pub struct RecvBody {
 
 impl RecvBody {
     /// Wraps a stream of the connection that `inboxes` belongs to.
-    pub(crate) fn new(stream: RecvStream, inboxes: &Arc<Inboxes>) -> Self {
+    pub(crate) fn new(mut stream: RecvStream, inboxes: &Arc<Inboxes>) -> Self {
         Self {
+            first: take_small_frame(&mut stream),
             inbox: (!stream.is_end_stream()).then(|| Inbox::new(stream, inboxes.clone())),
             data_ended: false,
             meter: StreamMeter::default(),
@@ -33,6 +39,9 @@ impl RecvBody {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Bytes, h2::Error>>> {
+        if let Some(first) = self.first.take() {
+            return Poll::Ready(Some(Ok(first)));
+        }
         let Some(inbox) = &self.inbox else {
             return Poll::Ready(None);
         };
@@ -40,6 +49,17 @@ impl RecvBody {
         self.meter.count(data.as_ref().map_or(0, Bytes::len));
         Poll::Ready(data.map(Ok))
     }
+}
+
+fn take_small_frame(stream: &mut RecvStream) -> Option<Bytes> {
+    if (1..=MAX_FIRST_FRAME).contains(&stream.flow_control().used_capacity())
+        && let Poll::Ready(Some(Ok(frame))) =
+            stream.poll_data(&mut Context::from_waker(Waker::noop()))
+    {
+        stream.flow_control().release_capacity(frame.len()).ok();
+        return Some(frame);
+    }
+    None
 }
 
 impl Body for RecvBody {
@@ -67,7 +87,7 @@ impl Body for RecvBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.inbox.as_ref().is_none_or(Inbox::is_end_stream)
+        self.first.is_none() && self.inbox.as_ref().is_none_or(Inbox::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {

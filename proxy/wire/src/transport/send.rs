@@ -2,7 +2,7 @@
 
 use super::bulk::StreamMeter;
 use super::sender::Sender;
-use super::server::QueuedHead;
+use super::server::{QueuedHead, QueuedHeads};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use h2::{Reason, SendStream};
@@ -32,6 +32,8 @@ pub(crate) enum SendBodyError {
 /// A body that is being sent. It can move to another task between polls.
 pub(crate) struct SendBody<B> {
     sender: Sender,
+    /// Set until the first poll. Most responses end in that, and need no tracking.
+    heads: Option<QueuedHeads>,
     head: Option<QueuedHead>,
     body: B,
     /// The reason of the reset if the body fails for a reason other than a reset.
@@ -69,6 +71,7 @@ where
     pub(crate) fn new(stream: SendStream<Bytes>, body: B, default_reason: Reason) -> Self {
         Self {
             sender: Sender::new(stream),
+            heads: None,
             head: None,
             body,
             default_reason,
@@ -87,10 +90,16 @@ where
         self
     }
 
-    /// Makes a reset wait for the response's head.
-    pub(crate) fn after(mut self, head: QueuedHead) -> Self {
-        self.head = Some(head);
+    /// Makes a reset wait for the response's head. Poll the body before its connection.
+    pub(crate) fn after_head(mut self, heads: QueuedHeads) -> Self {
+        self.heads = Some(heads);
         self
+    }
+
+    fn track_head(&mut self) {
+        if let Some(heads) = self.heads.take() {
+            self.head = Some(heads.track(self.sender.stream.stream_id()));
+        }
     }
 
     /// Resets the stream if its data waits for flow control. Returns whether it has.
@@ -153,6 +162,7 @@ where
     }
 
     fn fail(&mut self, error: &B::Error) {
+        self.track_head();
         self.failure = Some(Box::new(BodyFailure {
             sent: Box::pin(self.sender.sent()),
             reason: reset_reason(error).unwrap_or(self.default_reason),
@@ -186,7 +196,10 @@ where
                     &mut failure.message,
                 ))));
             }
-            ready!(this.poll_rest(context))?;
+            if this.poll_rest(context)?.is_pending() {
+                this.track_head();
+                return Poll::Pending;
+            }
             if this.done {
                 return Poll::Ready(Ok(()));
             }
@@ -197,6 +210,7 @@ where
                 Poll::Ready(Some(Err(error))) => this.fail(&error),
                 Poll::Ready(None) => this.send_data(Bytes::new(), true)?,
                 Poll::Pending => {
+                    this.track_head();
                     // A peer that cancels must not have to wait until the body continues.
                     let reason = ready!(this.sender.stream.poll_reset(context))?;
                     return Poll::Ready(Err(SendBodyError::Reset(reason)));

@@ -5,7 +5,7 @@ mod closing;
 mod heads;
 mod repaired_io;
 
-pub(super) use heads::QueuedHead;
+pub(super) use heads::{QueuedHead, QueuedHeads};
 
 use super::batch::{BatchFlusher, BatchedIo, batch_writes};
 use super::flow_control::{EDGE_BUDGET, Inboxes, InputMeter, MESH_BUDGET, WindowTuner, Windows};
@@ -22,7 +22,6 @@ use closing::ClosingWatch;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use h2::server::SendResponse;
-use heads::QueuedHeads;
 use http::Request;
 use proxy_core::config::HttpLimits;
 use proxy_core::util::drain::DrainGuard;

@@ -24,7 +24,9 @@ impl QueuedHeads {
         InspectWriter::new(io, move |bytes: &[u8]| {
             scanner.scan(bytes, |frame, _| {
                 if frame.kind == HEADERS
-                    && let Some(Some(waiter)) = heads.lock().remove(&frame.stream)
+                    && let mut heads = heads.lock()
+                    && !heads.is_empty()
+                    && let Some(Some(waiter)) = heads.remove(&frame.stream)
                 {
                     waiter.wake();
                 }
