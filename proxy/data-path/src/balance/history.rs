@@ -10,6 +10,8 @@ use tokio::time::Instant;
 const HANGING_REQUESTS: u32 = 3;
 /// A response that stays open for this long counts as a success, because it may never end.
 const ESTABLISHED_AFTER: Duration = Duration::from_secs(5);
+/// Quicker responses are recent enough to show an endpoint's present state.
+const OUTDATED_AFTER: Duration = Duration::from_secs(1);
 
 /// The meaning of an attempt for its endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,6 +37,8 @@ pub(super) struct EndpointHistory {
     /// The requests since the last response. Older ones, such as long polls, are no sign of a hang.
     unanswered: u32,
     unanswered_since: Option<Instant>,
+    /// When the current run of failures began, if that was before a response's body.
+    pub(super) failing_since: Option<Instant>,
     /// When the first good response after the last failure began.
     recovering_since: Option<Instant>,
 }
@@ -92,6 +96,11 @@ impl EndpointHistory {
         }
     }
 
+    /// Returns whether a long request began before the current failures, and so shows no recovery.
+    pub(super) fn is_outdated(&self, started: Instant, now: Instant) -> bool {
+        self.failing_since.is_some_and(|since| started < since) && now - started > OUTDATED_AFTER
+    }
+
     /// Records the start of a response that is not a failure.
     pub(super) fn record_response(&mut self, now: Instant) {
         self.responses.0 += 1;
@@ -103,6 +112,7 @@ impl EndpointHistory {
 
     pub(super) fn record(&mut self, verdict: Verdict) {
         self.recovering_since = None;
+        self.failing_since.take_if(|_| verdict != Verdict::Failure);
         self.is_rejecting = verdict == Verdict::Rejected;
         self.failures.add(verdict == Verdict::Failure);
     }

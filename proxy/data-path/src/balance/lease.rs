@@ -78,10 +78,16 @@ impl<T> EndpointLease<T> {
         let (mut phase, mut history) = (self.phase.lock(), self.state.history());
         match *phase {
             Phase::AwaitsEndpoint { since, responses } if verdict == Verdict::Failure => {
+                history.failing_since.get_or_insert(now);
                 history.stop_waiting(responses);
                 history
                     .latency
                     .add_lower_bound((now - since).as_secs_f64(), now);
+            }
+            Phase::AwaitsEndpoint { since, responses } if history.is_outdated(since, now) => {
+                history.stop_waiting(responses);
+                *phase = Phase::Done;
+                return;
             }
             Phase::AwaitsEndpoint { since, .. } => {
                 history.latency.add((now - since).as_secs_f64(), now)

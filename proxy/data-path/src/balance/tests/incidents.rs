@@ -178,6 +178,18 @@ fn a_failing_replica_is_avoided_before_the_first_long_request_ends() {
 }
 
 #[test]
+fn long_requests_from_before_a_failure_are_no_sign_of_recovery() {
+    let warm = Incident {
+        unit: 60 * SECOND,
+        rate: 1_200.0,
+        warm_up: 2_400,
+        ..USUAL
+    };
+    let shares = warm.with_one((Verdict::Failure, 0.0));
+    assert!(shares.failed < 0.05, "{shares:?}");
+}
+
+#[test]
 fn a_recovered_replica_regains_its_share() {
     for unit in [USUAL.unit, 60 * SECOND] {
         for bad in [ERROR, HANG, (Verdict::Success, 20.0)] {
@@ -213,12 +225,21 @@ fn a_bad_replica_in_the_nearest_zone_is_avoided_too() {
 
 #[test]
 fn replicas_that_fail_alike_keep_their_shares() {
-    for probability in [0.01, 0.1, 0.5, 1.0] {
+    let scales = [
+        USUAL,
+        Incident {
+            unit: 10 * SECOND,
+            rate: 20.0,
+            ..USUAL
+        },
+    ];
+    let cases = scales.map(|scale| [0.01, 0.1, 0.5, 1.0].map(|probability| (scale, probability)));
+    for (scale, probability) in cases.concat() {
         // A mean of several runs would hide that each run has a favourite.
         let mut shares = Shares::default();
         let long = Incident {
-            requests: 5_000,
-            ..USUAL
+            requests: 10_000,
+            ..scale
         };
         long.run_once(
             &Balancing::PeakEwma,
