@@ -2,8 +2,8 @@
 
 /// The weight that an outcome keeps at each later one. The rate covers about a hundred outcomes.
 const RETAINED_WEIGHT: f64 = 0.99;
-/// Failure rates within this factor count as equal. An endpoint that has begun to fail may be at its
-/// capacity, where it would fail every additional request.
+/// Failure rates within this factor count as equal. An endpoint that has begun to fail may be at
+/// its capacity, where it would fail every additional request.
 const RATE_TOLERANCE: f64 = 8.0;
 /// The probability below which consecutive failures are not a coincidence.
 const UNLIKELY_RUN: f64 = 1e-4;

@@ -63,8 +63,8 @@ impl Candidate {
         !has_errors && self.is_cheaper_than(owner)
     }
 
-    /// Returns whether this endpoint should relieve a suspect one. It must show no sign of overload,
-    /// or more requests would make it fail those that it still serves.
+    /// Returns whether this endpoint should relieve a suspect one. It must show no sign of
+    /// overload, or more requests would make it fail those that it still serves.
     fn relieves(&self, suspect: &Self, draw: f64) -> bool {
         // Before its first response, an endpoint that seems to hang may only have long requests.
         let is_unproven = self.state.latency.is_none() && suspect.is_failing();

@@ -49,7 +49,8 @@ impl ConnectTimeout {
     }
 }
 
-/// The first endpoint that gave way to another. If all others fail quickly, it gets the last attempt.
+/// The first endpoint that gave way to another. If all others fail quickly, it gets the last
+/// attempt.
 #[derive(Debug)]
 pub(super) enum SlowEndpoint {
     None,

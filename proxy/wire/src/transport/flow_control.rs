@@ -129,7 +129,8 @@ impl WindowTuner {
             let timer = self
                 .recheck
                 .insert(Box::pin(tokio::time::sleep(RECHECK_INTERVAL)));
-            // One poll registers the task, which never changes. It must not be skipped for fairness.
+            // One poll registers the task, which never changes. It must not be skipped for
+            // fairness.
             let mut timer = tokio::task::unconstrained(timer);
             if Pin::new(&mut timer).poll(context).is_ready() {
                 context.waker().wake_by_ref();
