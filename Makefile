@@ -11,8 +11,8 @@ BINARIES := maille maille-controller maille-proxy maille-init
 BUILD := cargo build --workspace --bins --examples
 SCRIPTS := .ci/run tests/bench tests/changed tests/fuzz tests/run tests/setup tests/skew-clock \
 	tests/peers/fetch tests/peers/guest/build tests/fixtures/record docs/site/build \
-	$(addprefix cli/packaging/,build build-macos common deb dist images index installers licenses \
-		man oci pgo publish sbom sysroot)
+	$(addprefix cli/packaging/,build build-macos common deb dist images images-dev index installers \
+		licenses man notes oci pgo publish sbom sysroot)
 # tests/setup installs tools there.
 TOOLS := PATH="$(CURDIR)/target/tools/bin:$$PATH"
 ARCHITECTURES ?= amd64 arm64
@@ -150,9 +150,20 @@ uninstall:
 deb: release
 	@cli/packaging/deb target/release-bin target/deb
 
-# ARGS: the registry and the tag of the images.
+# ARGS: the registry and the tag of the images. PROFILE=dev reuses the build of `make dev`, and tags
+# the images `dev`. Only the command line sets PROFILE, because other tools export that name.
+PROFILE := release
+ifeq ($(PROFILE),release)
 images: release
 	@cli/packaging/images target/release-bin target/images $(ARGS)
+else ifeq ($(PROFILE),dev)
+images: setup
+	@cargo programs
+	@cli/packaging/images-dev $(BIN) target/images $(ARGS)
+else
+images:
+	$(error PROFILE is '$(PROFILE)'; use release or dev)
+endif
 
 # A whole release in DIST; see docs/guides/release.md. BIN_amd64 and BIN_arm64 name directories
 # of binaries to package instead of building them, as do BIN_darwin_amd64 and BIN_darwin_arm64.

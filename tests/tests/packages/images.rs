@@ -8,8 +8,9 @@ use std::process::Command;
 use maille_tests::binaries::{Binaries, repository};
 use maille_tests::tier::skip;
 
-use super::licenses::check_debian_licenses;
-use super::{PROXY_UID, output_of, run};
+use super::dist::IMAGES;
+use super::licenses::{check_copyright, check_debian_licenses};
+use super::{PROXY_UID, error_of, is_installed, output_of, run};
 
 /// Unpacks an image's only layer, which is its largest blob. Returns the root directory.
 pub(super) fn unpack(directory: &Path, image: &str) -> PathBuf {
@@ -74,6 +75,51 @@ fn the_images_have_the_capability_and_the_programs_that_they_need() {
     run(Command::new("unshare")
         .args(["--net", "--mount", "sh", "-c", script])
         .arg(init));
+}
+
+#[test]
+fn the_profile_selects_the_build_of_the_images() {
+    let make = |arguments: &[&str]| {
+        let mut make = Command::new("make");
+        make.args(["--dry-run", "images"])
+            .args(arguments)
+            .env("PROFILE", "of-another-tool")
+            .env_remove("MAKEFLAGS")
+            .current_dir(repository(""));
+        make
+    };
+    let steps = |arguments: &[&str]| {
+        let commands = run(&mut make(arguments));
+        ["packaging/build ", "cargo programs", "images-dev "].map(|step| commands.contains(step))
+    };
+    assert_eq!(steps(&[]), [true, false, false]);
+    assert_eq!(steps(&["PROFILE=dev"]), [false, true, true]);
+    let error = error_of(&mut make(&["PROFILE=debug"]));
+    assert!(error.contains("'debug'; use release or dev"), "{error}");
+}
+
+#[test]
+fn dev_images_are_stripped_and_always_tagged_dev() {
+    if !is_installed("dpkg-query") {
+        return skip("there is no dpkg-query");
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let (bin, out) = (Binaries::get().directory(), directory.path());
+    let mut images = Command::new(repository("cli/packaging/images-dev"));
+    run(images.arg(bin).arg(out));
+    for name in IMAGES {
+        let root = unpack(out, name);
+        let index = fs::read_to_string(out.join(format!("{name}.oci/index.json"))).unwrap();
+        let reference = format!("\"localhost/{name}:dev\"");
+        assert!(index.contains(&reference), "{index}");
+        let program = root.join("usr/bin").join(name);
+        run(Command::new(&program).arg("--version"));
+        let sections = run(Command::new("readelf").arg("--sections").arg(&program));
+        assert!(!sections.contains(".symtab"), "{name} is not stripped");
+        check_copyright(&root.join(format!("usr/share/doc/{name}/copyright")));
+    }
+    let error = error_of(images.args(["localhost", "1.0.0"]));
+    assert!(error.contains("always tagged dev"), "{error}");
 }
 
 /// Runs on either architecture, and builds for the other one.

@@ -1,12 +1,13 @@
 //! The Debian packages: contents, installation and removal, systemd units and examples. `systemd`
-//! runs them under systemd. `images`, `dist`, `licenses`, `macos` and `registry` cover the rest of
-//! a release.
+//! runs them under systemd. `images`, `dist`, `licenses`, `macos`, `notes` and `registry` cover the
+//! rest of a release.
 #![allow(clippy::unwrap_used)]
 
 mod dist;
 mod images;
 mod licenses;
 mod macos;
+mod notes;
 mod registry;
 mod systemd;
 
@@ -42,6 +43,22 @@ fn run(command: &mut Command) -> String {
         text(&output.stderr)
     );
     text(&output.stdout)
+}
+
+/// Runs a command, asserts that it fails, and returns its stderr.
+fn error_of(command: &mut Command) -> String {
+    let output = output_of(command);
+    assert!(!output.status.success(), "{command:?} succeeded");
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+/// Copies files and directories of the repository to the same paths below `root`.
+fn copy_files(paths: &[&str], root: &Path) {
+    run(Command::new("cp")
+        .args(["--recursive", "--parents"])
+        .args(paths)
+        .arg(root)
+        .current_dir(repository("")));
 }
 
 fn output_of(command: &mut Command) -> Output {
