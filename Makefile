@@ -84,7 +84,7 @@ lint-scripts: LARGE := cert-manager network-policies otel-collector
 lint-scripts: setup-system
 	shellcheck $(SCRIPTS)
 	tests/peers/fetch browser
-	tests/browser/node_modules/.bin/eslint --config tests/browser/eslint.config.js cli/src tests/browser tests/peers/grpc-js tests/peers/node
+	tests/browser/node_modules/.bin/eslint --config tests/browser/eslint.config.js cli/dashboard/src tests/browser tests/peers/grpc-js tests/peers/node
 	tests/browser/node_modules/.bin/tsc --project tests/browser
 	for each in go-mux jose porcupine spiffe $(if $(MAILLE_TEST_FULL),$(LARGE)); do \
 		(cd tests/peers/$$each && $(GO_VET)) || exit; done

@@ -2,5 +2,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
-    maille::render_template(input).ok();
+    cli_charts::render_template(input).ok();
 });

@@ -18,14 +18,14 @@ mod proxy;
 mod version;
 mod why;
 
+use cli_charts::Chart;
+use cli_core::cluster::{Cluster, is_in_kubernetes};
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
+use cli_core::printer::Printer;
+
 use crate::args::install::UpgradeAction;
 use crate::args::{Arguments, Command};
-use crate::chart::Chart;
-use crate::cluster::{Cluster, is_in_kubernetes};
-use crate::failure::Outcome;
-use crate::kubernetes::Kubernetes;
-use crate::printer::Printer;
-use crate::{dashboard, dev};
 use objects::{apply, delete, describe, diff, explain, get, rollout};
 use observe::{authz, edges, routes, stat, tap, top};
 use operate::{ca, finalize, members, snapshot, status, token};
@@ -33,7 +33,7 @@ use operate::{ca, finalize, members, snapshot, status, token};
 /// Runs the command.
 ///
 /// # Errors
-/// The [`crate::failure::Failure`] to show to the user.
+/// The [`cli_core::failure::Failure`] to show to the user.
 pub async fn run(mut arguments: Arguments) -> Outcome {
     platform::check_command(&arguments.command, std::env::consts::OS)?;
     let printer = Printer::new(arguments.global.output).with_headers(!arguments.global.no_headers);
@@ -57,10 +57,10 @@ pub async fn run(mut arguments: Arguments) -> Outcome {
     }
     let open = async || Cluster::open(&options, kubernetes).await;
     match &arguments.command {
-        Command::Dev(args) => dev::run(args, printer).await,
-        Command::DevJanitor(args) => dev::janitor::wait_and_clean(args).await,
+        Command::Dev(args) => cli_demo::run(args, printer).await,
+        Command::DevJanitor(args) => cli_demo::janitor::wait_and_clean(args).await,
 
-        Command::DevApp(args) => dev::app::run(&args.app).await,
+        Command::DevApp(args) => cli_demo::app::run(&args.app).await,
 
         Command::Install(args) => install::install(args, kubernetes, printer),
         Command::InstallCni(args) => {
@@ -111,7 +111,7 @@ pub async fn run(mut arguments: Arguments) -> Outcome {
         Command::Authz(args) => authz::run(args, &open().await?, printer).await,
         Command::Tap(args) => tap::run(args, &open().await?, printer).await,
         Command::Top(args) => top::run(args, &open().await?, printer).await,
-        Command::Dashboard(args) => dashboard::run(args, &options, kubernetes).await,
+        Command::Dashboard(args) => cli_dashboard::run(args.port, &options, kubernetes).await,
         Command::Snapshot(args) => snapshot::run(args, open, printer).await,
         Command::Completions(args) => completions::run(args),
         Command::Man { directory } => man::run(directory),

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::printer::{eprint, format_time, pluralize};
 use tokio::time::Instant;
 use xds_api::generated::maille::v1 as api;
-
-use crate::cluster::{Client, Cluster};
-use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::{eprint, format_time, pluralize};
 
 /// The longest single long poll, so that progress can be printed in between.
 const MAX_POLL: Duration = Duration::from_secs(2);

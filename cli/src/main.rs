@@ -5,8 +5,10 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::CommandFactory;
+use cli_core::failure::{FailureContext, Outcome};
+use cli_core::printer::{eprint_failure, print_data};
 use maille::args::{Arguments, line};
-use maille::{FailureContext, Outcome, eprint_failure, plugin, print_data};
+use maille::plugin;
 
 fn main() -> ExitCode {
     xds_api::runtime::nss::use_files_and_dns();

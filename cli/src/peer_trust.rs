@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::{Failure, Outcome};
+use cli_core::printer::{eprint, pluralize};
 use tokio::time::Instant;
 use tonic::Status;
 use xds_api::maille::v1::trust_gap::Kind;
 use xds_api::maille::v1::{PeerTrustRequest, PeerTrustResponse, PeerTrustStatus, TrustGap};
 use xds_api::node::PROTECTION_LEVEL;
-
-use crate::cluster::{Client, Cluster};
-use crate::failure::{Failure, Outcome};
-use crate::printer::{eprint, pluralize};
 
 /// Each poll makes every peered mesh list its proxies.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);

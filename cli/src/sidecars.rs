@@ -1,5 +1,5 @@
-//! Envoy and proxyless gRPC applications as members of the mesh.
+//! Queries to a running agent, and the process supervision of `maille envoy run`.
 
-pub(crate) mod agent;
+pub(crate) mod account;
+mod child;
 pub(crate) mod envoy;
-pub(crate) mod grpc;

@@ -1,5 +1,5 @@
 {{- /* Shared template fragments. `maille install` also renders these files, and supports
-       only a subset of Helm's template language: see cli/src/chart/template/ before you use a new
+       only a subset of Helm's template language: see cli/charts/src/template/ before you use a new
        construct. */ -}}
 
 {{- define "maille.labels" -}}

@@ -4,8 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-
-use super::duration;
+use cli_core::args::duration;
 
 const DEFAULT_ADDRESS: &str = "127.0.0.1:4790";
 

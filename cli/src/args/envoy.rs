@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-
-use super::duration;
+use cli_core::args::duration;
 
 /// `maille envoy`
 #[derive(Args, Debug)]

@@ -4,11 +4,11 @@ use std::ffi::OsString;
 
 use clap::error::ErrorKind;
 use clap::{ArgMatches, FromArgMatches};
+use cli_core::printer::{Format, eprint};
 use xds_api::duration;
 
 use super::operate::SnapshotAction;
 use super::{Arguments, Command, foreign_commands};
-use crate::printer::{Format, eprint};
 
 /// Parses the words of a command line, the first of which is the program.
 ///

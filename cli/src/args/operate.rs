@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use cli_core::args::duration;
 use http::uri::Authority;
 
-use super::duration;
 use super::objects::Wait;
 
 /// `maille check`

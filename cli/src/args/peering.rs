@@ -1,8 +1,8 @@
 //! The arguments of `maille peering`.
 
 use clap::{Args, Subcommand};
+use cli_core::args::duration;
 
-use super::duration;
 use super::operate::parse_address;
 
 /// `maille peering`

@@ -4,14 +4,11 @@ use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand, ValueEnum};
-use xds_api::maille::v1::tap_filter::StatusRange;
-use xds_api::traffic::{
-    ERROR_REASONS, GRPC_STATUS_NAMES, HISTORY_SECONDS, MAX_TAP_EVENTS_PER_SECOND, WINDOW_SECONDS,
-};
-
-use super::duration;
-use super::objects::NamespaceArgs;
-use super::resource::Resource;
+use cli_core::args::duration;
+use cli_core::args::filter::{PeerArgs, StatusFilter, parse_path};
+use cli_core::args::namespace::NamespaceArgs;
+use cli_core::args::resource::Resource;
+use xds_api::traffic::{ERROR_REASONS, HISTORY_SECONDS, MAX_TAP_EVENTS_PER_SECOND, WINDOW_SECONDS};
 
 /// `maille stat`
 #[derive(Args, Debug)]
@@ -160,18 +157,6 @@ pub struct Dashboard {
     pub port: u16,
 }
 
-/// The flags that select the two ends of traffic.
-#[derive(Args, Clone, Debug)]
-pub struct PeerArgs {
-    /// Show only traffic from this resource: [NAMESPACE/][KIND/]NAME, such as `deploy/web`,
-    /// `shop/web` or `ns/shop`.
-    #[arg(long, value_name = "RESOURCE", value_parser = Resource::parse_named)]
-    pub from: Option<Resource>,
-    /// Show only traffic to this resource, in the same form. Without a kind, it is a Service.
-    #[arg(long, value_name = "RESOURCE", value_parser = Resource::parse_named)]
-    pub to: Option<Resource>,
-}
-
 /// The flag that selects a time window.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct WindowArgs {
@@ -187,37 +172,6 @@ pub enum Direction {
     Outbound,
 }
 
-/// One value of `--status`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StatusFilter {
-    Http(StatusRange),
-    Grpc(u32),
-    /// Any failure.
-    Error,
-}
-
-impl StatusFilter {
-    /// Parses `503`, `5xx`, `UNAVAILABLE` or `error`.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let text = text.trim().to_ascii_uppercase();
-        let class = text
-            .strip_suffix("XX")
-            .and_then(|it| it.parse::<u32>().ok());
-        let grpc = (0..).zip(GRPC_STATUS_NAMES).find(|(_, name)| *name == text);
-        let range = |min, max| Ok(Self::Http(StatusRange { min, max }));
-        match (text.parse(), class, grpc) {
-            (Ok(status @ 100..=599), ..) => range(status, status),
-            (_, Some(class @ 1..=5), _) => range(class * 100, class * 100 + 99),
-            (.., Some((code, _))) => Ok(Self::Grpc(code)),
-            _ if text == "ERROR" => Ok(Self::Error),
-            _ => Err(
-                "use an HTTP status (503), a class (5xx), a gRPC status (UNAVAILABLE) or `error`"
-                    .to_owned(),
-            ),
-        }
-    }
-}
-
 pub(super) fn parse_window(text: &str) -> Result<u32, String> {
     let seconds = Some(duration::seconds(text)?).filter(|it| HISTORY_SECONDS.contains(it));
     seconds.ok_or_else(|| "the window must be from 10s to 24h".to_owned())
@@ -226,34 +180,4 @@ pub(super) fn parse_window(text: &str) -> Result<u32, String> {
 fn parse_detailed_window(text: &str) -> Result<u32, String> {
     let seconds = Some(duration::seconds(text)?).filter(|it| WINDOW_SECONDS.contains(it));
     seconds.ok_or_else(|| "the window must be from 10s to 15m".to_owned())
-}
-
-/// Checks a path prefix.
-pub fn parse_path(text: &str) -> Result<String, String> {
-    if text.starts_with('/') && !text.contains('?') {
-        Ok(text.to_owned())
-    } else {
-        Err("a path starts with `/` and has no query".to_owned())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_status_is_a_code_a_class_or_a_grpc_name() {
-        let http = |min, max| Some(StatusFilter::Http(StatusRange { min, max }));
-        for (text, expected) in [
-            ("503", http(503, 503)),
-            ("4xx", http(400, 499)),
-            ("unavailable", Some(StatusFilter::Grpc(14))),
-            ("error", Some(StatusFilter::Error)),
-            ("14", None),
-            ("9xx", None),
-            ("", None),
-        ] {
-            assert_eq!(StatusFilter::parse(text).ok(), expected, "{text}");
-        }
-    }
 }

@@ -4,9 +4,8 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
+use cli_core::args::resource::{Resource, ResourceKind};
 use serde_json::Value;
-
-use super::resource::{Resource, ResourceKind};
 
 /// `maille why`
 #[derive(Args, Debug)]

@@ -18,6 +18,11 @@ mod pods;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cli_core::args::connection::{ControllerArgs, KubernetesArgs};
+use cli_core::cluster::{Cluster, is_in_kubernetes};
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
+use cli_core::printer::{Printer, eprint, pluralize};
 use futures_util::future::{join3, maybe_done};
 use jiff::Timestamp;
 use serde_json::json;
@@ -25,11 +30,6 @@ use serde_json::json;
 use super::check;
 use crate::args::bug_report::BugReport;
 use crate::args::operate::Check;
-use crate::args::{ControllerArgs, KubernetesArgs};
-use crate::cluster::{Cluster, is_in_kubernetes};
-use crate::failure::Outcome;
-use crate::kubernetes::Kubernetes;
-use crate::printer::{Printer, eprint, pluralize};
 use collector::{Collector, Content};
 
 /// The default of `--timeout`. The checks make several calls in a row to silent controllers.

@@ -23,16 +23,16 @@ mod report;
 
 use std::time::Duration;
 
+use cli_core::args::connection::KubernetesArgs;
+use cli_core::cluster::Cluster;
+use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::kubernetes::Kubernetes;
+use cli_core::printer::{Printer, eprint, with_progress};
+use cli_core::util::retry::poll_until;
 use jiff::Timestamp;
 use tokio::time::Instant;
 
-use crate::args::KubernetesArgs;
 use crate::args::operate::Check;
-use crate::cluster::Cluster;
-use crate::failure::{Exit, Failure, Outcome};
-use crate::kubernetes::Kubernetes;
-use crate::printer::{Printer, eprint, with_progress};
-use crate::util::retry::poll_until;
 
 pub(super) use catalog::list;
 use catalog::{CheckId, Scope};
@@ -215,8 +215,9 @@ async fn poll_mesh(cluster: &Cluster, namespace: Option<&str>, timeout: Duration
 
 #[cfg(test)]
 mod tests {
+    use cli_core::printer::Format;
+
     use super::*;
-    use crate::printer::Format;
 
     #[tokio::test]
     async fn checking_pods_requires_kubernetes() {

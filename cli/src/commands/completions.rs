@@ -1,11 +1,11 @@
 //! `maille completions`: the shell's completion script.
 
 use clap::CommandFactory;
+use cli_core::failure::Outcome;
+use cli_core::printer::print_data;
 
 use crate::args::Arguments;
 use crate::args::operate::Completions;
-use crate::failure::Outcome;
-use crate::printer::print_data;
 
 pub(super) fn run(args: &Completions) -> Outcome {
     let mut script = Vec::new();

@@ -1,16 +1,19 @@
 //! `maille envoy`: prints an Envoy bootstrap config, or runs Envoy with its agent.
 
+use cli_core::failure::{FailureContext, Outcome};
+use cli_core::printer::{Printer, print_data};
+use cli_core::sidecars::agent::settings::{AgentKind, AgentSettings};
+use cli_core::sidecars::envoy::bootstrap;
+use cli_core::util::yaml::to_yaml_text;
+
 use crate::args::envoy::{Envoy, EnvoyAction, EnvoyBootstrap};
-use crate::failure::{FailureContext, Outcome};
-use crate::printer::{Printer, print_data};
-use crate::sidecars::agent::account;
-use crate::sidecars::agent::settings::{AgentKind, AgentSettings};
-use crate::sidecars::envoy::{bootstrap, run};
+use crate::sidecars::account;
+use crate::sidecars::envoy;
 
 pub(super) async fn run(args: &Envoy, printer: Printer) -> Outcome {
     match &args.action {
         EnvoyAction::Bootstrap(args) => print(args, printer).await,
-        EnvoyAction::Run(args) => run::run(args).await,
+        EnvoyAction::Run(args) => envoy::run(args).await,
     }
 }
 
@@ -21,6 +24,6 @@ async fn print(args: &EnvoyBootstrap, printer: Printer) -> Outcome {
     if printer.is_structured() {
         return printer.result(&value, Default::default);
     }
-    let yaml = serde_saphyr::to_string(&value).context("cannot write the bootstrap as YAML")?;
+    let yaml = to_yaml_text(&value).context("cannot write the bootstrap as YAML")?;
     print_data(&yaml)
 }

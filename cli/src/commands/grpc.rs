@@ -1,11 +1,12 @@
 //! `maille grpc`: prints the xDS bootstrap config of a proxyless gRPC app.
 
+use cli_core::failure::{Failure, Outcome};
+use cli_core::printer::print_data;
+use cli_core::sidecars::agent::settings::{AgentKind, AgentSettings};
+use cli_core::sidecars::grpc::bootstrap;
+
 use crate::args::grpc::{Grpc, GrpcAction, GrpcBootstrap};
-use crate::failure::{Failure, Outcome};
-use crate::printer::print_data;
-use crate::sidecars::agent::account;
-use crate::sidecars::agent::settings::{AgentKind, AgentSettings};
-use crate::sidecars::grpc::bootstrap;
+use crate::sidecars::account;
 
 pub(super) async fn run(args: &Grpc) -> Outcome {
     match &args.action {

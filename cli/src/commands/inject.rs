@@ -4,20 +4,20 @@
 use std::path::Path;
 use std::process::Stdio;
 
+use cli_core::args::connection::KubernetesArgs;
+use cli_core::failure::{Exit, Failure, FailureContext, Outcome};
+use cli_core::kubernetes::Kubernetes;
+use cli_core::kubernetes::pod::INJECTED_ANNOTATION;
+use cli_core::printer::{eprint, print_data};
+use cli_core::util::binaries;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use xds_api::generated::maille::v1::Document;
 
 use super::platform;
-use crate::args::KubernetesArgs;
 use crate::args::inject::{Inject, Uninject};
-use crate::failure::{Exit, Failure, FailureContext, Outcome};
 use crate::inject::{EditResult, InjectAction, other_mesh_warnings, rewrite};
-use crate::kubernetes::Kubernetes;
-use crate::kubernetes::pod::INJECTED_ANNOTATION;
 use crate::objects::documents;
-use crate::printer::{eprint, print_data};
-use crate::util::binaries;
 
 pub(super) async fn inject(args: &Inject, target: &KubernetesArgs) -> Outcome {
     let documents = documents::read(&args.files)?;

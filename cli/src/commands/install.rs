@@ -6,17 +6,17 @@ mod volumes;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use cli_charts::{Chart, Manifest, ValueOverrides, overlay};
+use cli_core::args::connection::KubernetesArgs;
+use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::kubernetes::Kubernetes;
+use cli_core::kubernetes::pod;
+use cli_core::printer::{Format, Printer, eprint, print_data, truncated_list};
+use cli_core::util::json::ValueExt;
 use serde_json::{Value, json};
 
-use crate::args::KubernetesArgs;
 use crate::args::install::{ControlPlaneValues, CrdArgs, Install, Uninstall, Upgrade, ValueArgs};
-use crate::chart::{Chart, Manifest, ValueOverrides, overlay};
-use crate::failure::{Exit, Failure, Outcome};
-use crate::kubernetes::Kubernetes;
-use crate::kubernetes::claims::ControllerClaims;
-use crate::kubernetes::pod;
-use crate::printer::{Format, Printer, eprint, print_data, truncated_list};
-use crate::util::json::ValueExt;
+use crate::claims::ControllerClaims;
 
 /// The Secret that stores the user's values for the next upgrade.
 const VALUES_SECRET: &str = "maille-values";

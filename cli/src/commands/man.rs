@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use clap::CommandFactory;
+use cli_core::failure::{Failure, Outcome};
 
 use crate::args::Arguments;
-use crate::failure::{Failure, Outcome};
 
 pub(super) fn run(directory: &Path) -> Outcome {
     clap_mangen::generate_to(Arguments::command(), directory).map_err(|error| {

@@ -7,10 +7,11 @@ mod report;
 mod ingress;
 pub(super) mod linkerd;
 
-use crate::args::KubernetesArgs;
+use cli_core::args::connection::KubernetesArgs;
+use cli_core::failure::Outcome;
+use cli_core::printer::Printer;
+
 use crate::args::migrate::{Migrate, MigrateSource};
-use crate::failure::Outcome;
-use crate::printer::Printer;
 
 pub(super) async fn run(args: &Migrate, target: &KubernetesArgs, printer: Printer) -> Outcome {
     match &args.source {

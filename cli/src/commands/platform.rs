@@ -1,8 +1,9 @@
 //! The commands that need Linux, because they run Maille's other binaries.
 
+use cli_core::failure::{Failure, Outcome};
+
 use crate::args::Command;
 use crate::args::operate::SnapshotAction;
-use crate::failure::{Failure, Outcome};
 
 const ON_THE_HOST: &str = "run it on the host that has the configuration file";
 const IN_A_POD: &str = "run it on Linux, or in a controller's pod (see docs/guides/install-cli.md)";

@@ -3,14 +3,14 @@
 mod agents;
 mod config;
 
+use cli_core::cluster::Cluster;
+use cli_core::failure::Outcome;
+use cli_core::printer::{Printer, Rows, eprint, format_time, or_dash};
 use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::operate::Proxies;
-use crate::cluster::Cluster;
 use crate::convergence::warn_unreachable;
-use crate::failure::Outcome;
-use crate::printer::{Printer, Rows, eprint, format_time, or_dash};
 
 pub(super) use agents::{merge_previews, merge_streams};
 

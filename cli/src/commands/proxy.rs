@@ -3,15 +3,15 @@
 mod logs;
 mod target;
 
+use cli_core::args::connection::KubernetesArgs;
+use cli_core::failure::{Exit, Failure, FailureContext, Outcome};
+use cli_core::kubernetes::{Kubernetes, PodPort};
+use cli_core::printer::{Printer, eprint, print_data};
+use cli_core::util::http_client::{exchange, exchange_over};
 use http::{Method, StatusCode};
 use serde_json::Value;
 
-use crate::args::KubernetesArgs;
 use crate::args::operate::{Proxy, ProxyAction};
-use crate::failure::{Exit, Failure, FailureContext, Outcome};
-use crate::kubernetes::{Kubernetes, PodPort};
-use crate::printer::{Printer, eprint, print_data};
-use crate::util::http_client::{exchange, exchange_over};
 use xds_api::ports;
 
 /// The sidecar's admin port in a pod.

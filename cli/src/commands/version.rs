@@ -1,13 +1,13 @@
 //! `maille version`: prints the versions of the CLI and the controllers, and the state of an
 //! upgrade.
 
+use cli_core::cluster::Cluster;
+use cli_core::failure::Outcome;
+use cli_core::printer::{Printer, Rows, eprint};
 use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::operate::Version;
-use crate::cluster::Cluster;
-use crate::failure::Outcome;
-use crate::printer::{Printer, Rows, eprint};
 
 use super::operate::finalize::UpgradeView;
 use super::operate::status;

@@ -1,14 +1,14 @@
 //! `maille why`: explains what would happen to a request.
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::explanation::{ExplanationView, outcome_name};
+use cli_core::failure::{Failure, Outcome};
+use cli_core::printer::Printer;
 use serde_json::{Map, Value};
 use xds_api::maille::v1 as api;
 
 use crate::args::why::{Expectation, Sender, Why};
-use crate::cluster::{Client, Cluster};
-use crate::explanation::{ExplanationView, outcome_name};
-use crate::failure::{Failure, Outcome};
 use crate::objects::{manifests, results};
-use crate::printer::Printer;
 
 pub(super) async fn run(args: &Why, cluster: &Cluster, printer: Printer) -> Outcome {
     let query = api::WhyQuery {

@@ -1,12 +1,12 @@
 //! Finds the settings and resources of Linkerd and Istio in the manifests to inject.
 
+use cli_core::util::json::ValueExt;
 use serde_json::Value;
 use xds_api::other_meshes::{ignored_settings_of_kind, kind_warning};
 use xds_api::pod_templates;
 use xds_api::yaml::{self, Budget};
 
 use super::targets;
-use crate::util::json::ValueExt;
 
 /// Returns a warning for each, which starts with the object's name. Without `with_pods`, omits the
 /// pod templates and namespaces, about which the injector itself warns.

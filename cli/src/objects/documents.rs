@@ -2,10 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use cli_core::failure::{Exit, Failure, Outcome};
 use xds_api::generated::maille::v1 as api;
 use xds_api::yaml::{self, MAX_INPUT_BYTES};
-
-use crate::failure::{Exit, Failure, Outcome};
 
 /// Reads the inputs in the order given, and the files of a directory in name order.
 ///

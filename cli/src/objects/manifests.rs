@@ -2,14 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::printer::eprint;
 use tonic::{Code, Response, Status};
 use xds_api::generated::maille::v1 as api;
 use xds_api::node::ENFORCEMENT_HEADER;
 
 use super::documents;
-use crate::cluster::{Client, Cluster};
-use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::eprint;
 
 /// Reads the inputs of `-f`. If `recursive`, directories include their subdirectories.
 pub(crate) fn read(inputs: &[PathBuf], recursive: bool) -> Outcome<Vec<api::Document>> {

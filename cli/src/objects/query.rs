@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use cli_core::cluster::Cluster;
+use cli_core::failure::{Exit, Failure, FailureContext, Outcome};
 use serde_json::Value;
 use tonic::{Response, Status};
 use xds_api::generated::maille::v1 as api;
@@ -9,8 +11,6 @@ use xds_api::generated::maille::v1 as api;
 use super::manifests;
 use crate::args::selection::Selection;
 use crate::args::selector::Selector;
-use crate::cluster::Cluster;
-use crate::failure::{Exit, Failure, FailureContext, Outcome};
 use crate::util::suggest::closest_match;
 
 /// The requests for a selection.

@@ -1,10 +1,9 @@
 //! Prints the per-object results of a write.
 
+use cli_core::failure::Outcome;
+use cli_core::printer::{Printer, Rows, eprint};
 use serde::Serialize;
 use xds_api::generated::maille::v1::{self as api, object_result};
-
-use crate::failure::Outcome;
-use crate::printer::{Printer, Rows, eprint};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -2,6 +2,7 @@
 
 use std::sync::OnceLock;
 
+use cli_core::util::yaml::to_yaml_text;
 use prost_reflect::{DescriptorPool, DynamicMessage};
 use serde_json::Value;
 use xds_api::generated::DESCRIPTORS;
@@ -18,7 +19,7 @@ pub(crate) fn to_value(type_url: &str, bytes: &[u8]) -> Result<Value, String> {
 /// Decodes a message into YAML. If that fails, returns a YAML comment with the error.
 pub(crate) fn to_yaml(type_url: &str, bytes: &[u8]) -> String {
     let text = to_value(type_url, bytes)
-        .and_then(|value| serde_saphyr::to_string(&value).map_err(|error| error.to_string()));
+        .and_then(|value| to_yaml_text(&value).map_err(|error| error.to_string()));
     text.unwrap_or_else(|error| format!("# {} bytes: {error}\n", bytes.len()))
 }
 

@@ -11,7 +11,7 @@ use maille_tests::binaries::repository;
 use source::Crate;
 
 /// The crates whose `lib.rs` lists its modules leaves first. Each of the others is one subsystem.
-const LAYERED: [&str; 11] = [
+const LAYERED: [&str; 12] = [
     "xds-api",
     "controller",
     "controller/core",
@@ -23,6 +23,7 @@ const LAYERED: [&str; 11] = [
     "proxy/data-path",
     "init",
     "cli",
+    "cli/core",
 ];
 /// An edit recompiles its whole crate before any unit test can run.
 const MAX_CRATE_LINES: usize = 30_000;
@@ -52,18 +53,17 @@ fn modules_use_only_modules_listed_above_them() {
 
 #[test]
 fn the_cli_names_kube_only_in_its_kubernetes_module() {
-    let libraries = ["kube", "k8s_openapi"].map(|name| (name, &["cli/src/kubernetes"][..]));
-    assert_none(rules::library_use(&[load("cli")], &libraries));
+    let libraries = ["kube", "k8s_openapi"].map(|name| (name, &["cli/core/src/kubernetes"][..]));
+    assert_none(rules::library_use(&[load("cli/core")], &libraries));
 }
 
 #[test]
-fn no_crate_of_the_controller_or_the_proxy_is_too_large() {
+fn no_crate_is_too_large() {
     for source in product() {
         let lines: usize = source.files.iter().map(|file| file.lines).sum();
         let path = &source.files[0].path;
-        let is_limited = path.starts_with("controller/") || path.starts_with("proxy/");
         assert!(
-            !is_limited || lines <= MAX_CRATE_LINES,
+            lines <= MAX_CRATE_LINES,
             "the crate of {path} has {lines} lines; split it"
         );
     }

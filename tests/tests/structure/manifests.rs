@@ -70,8 +70,8 @@ fn each_large_library_has_its_own_crate() {
     for (library, expected) in [
         ("openraft", &["controller/raft"][..]),
         ("sled", &["controller/store"]),
-        ("kube", &["cli", "controller/k8s"]),
-        ("k8s-openapi", &["cli", "controller/k8s"]),
+        ("kube", &["cli/core", "controller/k8s"]),
+        ("k8s-openapi", &["cli/core", "controller/k8s"]),
     ] {
         let users = packages
             .iter()

@@ -1,12 +1,12 @@
 //! Reads the state of a proxy, an Envoy or a controller from its HTTP port.
 
+use cli_core::failure::{Failure, FailureContext, Outcome};
+use cli_core::kubernetes::PodPort;
+use cli_core::util::http_client::{exchange, exchange_over};
 use http::{Method, StatusCode};
 use serde_json::Value;
 
 use super::collector::{Collector, Content};
-use crate::failure::{Failure, FailureContext, Outcome};
-use crate::kubernetes::PodPort;
-use crate::util::http_client::{exchange, exchange_over};
 
 /// A page's path, its file in the report, and its parser.
 type Page = (&'static str, &'static str, fn(String) -> Outcome<Content>);

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use cli_core::failure::{Exit, Failure, FailureContext, Outcome};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use jiff::Timestamp;
@@ -10,7 +11,6 @@ use tempfile::NamedTempFile;
 
 use super::collector::{Collected, Omission};
 use super::scrub::Scrubber;
-use crate::failure::{Exit, Failure, FailureContext, Outcome};
 
 /// Fails if the archive could not be created, before the user has waited for its content.
 pub(super) fn check_destination(file: &Path) -> Outcome {

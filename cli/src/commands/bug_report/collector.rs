@@ -4,13 +4,13 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cli_core::failure::{Exit, Failure, Outcome};
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
 use super::allow_list::AllowList;
 use super::log;
-use crate::failure::{Exit, Failure, Outcome};
 
 /// The limit of each top-level folder, so that many proxies cannot displace the controllers' logs.
 /// Compressed, a full report fits the 25 MB that issue trackers accept.

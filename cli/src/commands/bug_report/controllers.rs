@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cli_core::cluster::{Client, Cluster};
 use serde_json::Value;
 use tonic::{Response, Status};
 use xds_api::generated::maille::v1 as api;
 
 use super::collector::{Collector, Content};
-use crate::cluster::{Client, Cluster};
 use crate::commands::operate::status;
 use crate::objects::query;
 use crate::util::proto_yaml;

@@ -3,6 +3,7 @@
 
 use std::process::Stdio;
 
+use cli_core::failure::{Failure, FailureContext, Outcome};
 use futures_util::future::join_all;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
@@ -11,7 +12,6 @@ use super::admin_port::{AdminPort, ENVOY_PAGES, PROXY_PAGES};
 use super::collector::{Collector, Content};
 use super::log;
 use crate::args::bug_report::BugReport;
-use crate::failure::{Failure, FailureContext, Outcome};
 
 /// The packaged systemd units, without `maille-`.
 const UNITS: [&str; 7] = [

@@ -1,14 +1,14 @@
 //! Collects objects from the Kubernetes API, which needs no controller. Secrets are never listed.
 
+use cli_core::failure::Failure;
+use cli_core::kubernetes::Kubernetes;
+use cli_core::util::json::ValueExt;
 use controller_model::Kind;
 use futures_util::{StreamExt, stream};
 use serde_json::Value;
 
 use super::allow_list::REDACTED;
 use super::collector::{Collector, Content};
-use crate::failure::Failure;
-use crate::kubernetes::Kubernetes;
-use crate::util::json::ValueExt;
 
 /// The lists or pods that are read at once, to spare an API server that may be the problem.
 pub(super) const CONCURRENCY: usize = 6;

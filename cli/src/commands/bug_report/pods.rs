@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
+use cli_core::failure::{FailureContext, Outcome};
+use cli_core::kubernetes::pod;
+use cli_core::util::json::ValueExt;
 use futures_util::future::join_all;
 use futures_util::{AsyncReadExt, StreamExt, stream};
 use serde_json::{Value, json};
@@ -14,9 +17,6 @@ use super::admin_port::{AdminPort, CONTROLLER_PAGES, ENVOY_PAGES, PROXY_PAGES};
 use super::collector::Content;
 use super::log;
 use super::objects::{CONCURRENCY, ClusterSource};
-use crate::failure::{FailureContext, Outcome};
-use crate::kubernetes::pod;
-use crate::util::json::ValueExt;
 
 /// Maille's containers in meshed pods and gateways.
 const SIDECARS: [&str; 4] = ["maille-init", "maille-gate", "maille-proxy", "maille-envoy"];

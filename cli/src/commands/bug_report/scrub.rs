@@ -5,11 +5,11 @@ use std::ops::Range;
 use aho_corasick::{AhoCorasick, MatchKind};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
+use cli_core::failure::{FailureContext, Outcome};
 use regex::Regex;
 use serde_json::Value;
 
 use super::allow_list::REDACTED;
-use crate::failure::{FailureContext, Outcome};
 
 /// Each match is replaced, apart from its groups `before` and `after`.
 const PATTERNS: [&str; 13] = [

@@ -5,12 +5,12 @@ pub(super) mod settings;
 pub(super) mod global_services;
 mod probe;
 
+use cli_core::cluster::Cluster;
+use cli_core::kubernetes::Kubernetes;
 use xds_api::maille::v1::StatusRequest;
 use xds_api::node::PROTECTION_LEVEL;
 
 use super::{CheckId, Finding};
-use crate::cluster::Cluster;
-use crate::kubernetes::Kubernetes;
 
 /// Checks the pods and Services of an installation. `only` limits the pods to one namespace.
 pub(super) async fn findings(

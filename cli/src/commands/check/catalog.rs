@@ -1,10 +1,9 @@
 //! The list of all checks. `maille check --list` prints it, and a test requires that each entry
 //! has a test which makes it fail.
 
+use cli_core::failure::Outcome;
+use cli_core::printer::{Printer, Rows};
 use serde::{Serialize, Serializer};
-
-use crate::failure::Outcome;
-use crate::printer::{Printer, Rows};
 
 /// The situation in which a check runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,6 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use cli_charts::Chart;
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
+use cli_core::kubernetes::pod::is_ready;
+use cli_core::util::json::ValueExt;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -10,11 +15,6 @@ use super::balancing::settings::is_true;
 use super::control_plane::configuration;
 use super::finding::list_names;
 use super::{CheckId, Finding, Verdict};
-use crate::chart::Chart;
-use crate::failure::Outcome;
-use crate::kubernetes::Kubernetes;
-use crate::kubernetes::pod::is_ready;
-use crate::util::json::ValueExt;
 use xds_api::network_policy::selects;
 
 /// API path of the CNI plugin's pods, in all namespaces.

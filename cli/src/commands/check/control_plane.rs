@@ -4,6 +4,11 @@ use std::collections::BTreeSet;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use cli_core::cluster::Cluster;
+use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::kubernetes::Kubernetes;
+use cli_core::kubernetes::pod::{condition, container_statuses, is_ready};
+use cli_core::util::json::ValueExt;
 use jiff::Timestamp;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -11,12 +16,7 @@ use serde_json::{Value, json};
 
 use super::pods::DENIAL_PREFIX;
 use super::{CheckId, Finding};
-use crate::cluster::Cluster;
-use crate::failure::{Exit, Failure, Outcome};
-use crate::kubernetes::Kubernetes;
-use crate::kubernetes::claims::ControllerClaims;
-use crate::kubernetes::pod::{condition, container_statuses, is_ready};
-use crate::util::json::ValueExt;
+use crate::claims::ControllerClaims;
 
 /// The paths of the webhook configurations.
 const INJECTOR: &str = "mutatingwebhookconfigurations/maille-injector";
@@ -328,11 +328,11 @@ fn compare_roots(roots: &BTreeSet<Vec<u8>>, bundles: &[(String, Vec<u8>)]) -> Fi
 
 #[cfg(test)]
 mod tests {
+    use cli_charts::Chart;
     use rcgen::{CertificateParams, KeyPair};
     use serde_json::json;
 
     use super::*;
-    use crate::chart::Chart;
 
     fn pod(name: &str, status: Value) -> Value {
         json!({"metadata": {"name": name}, "status": status})

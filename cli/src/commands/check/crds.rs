@@ -1,12 +1,12 @@
 //! Checks that Maille's CRDs are up to date. Kubernetes silently drops fields that a CRD lacks.
 
+use cli_charts::Chart;
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
+use cli_core::util::json::ValueExt;
 use serde_json::Value;
 
 use super::{CheckId, Finding};
-use crate::chart::Chart;
-use crate::failure::Outcome;
-use crate::kubernetes::Kubernetes;
-use crate::util::json::ValueExt;
 
 /// A CRD's name, its expected definition, and the installed one.
 type CrdState = (String, Value, Option<Value>);

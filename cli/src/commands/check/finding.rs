@@ -1,11 +1,11 @@
 //! The result of one check.
 
+use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::printer::truncated_list;
 use tonic::{Code, Status};
 use xds_api::node::PROTECTION_LEVEL;
 
 use super::{CheckId, Scope};
-use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::truncated_list;
 
 /// The number of objects named in one finding. The rest are only counted.
 const MAX_NAMES: usize = 5;

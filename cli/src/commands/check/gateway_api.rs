@@ -1,12 +1,12 @@
 //! Checks that the Gateway API CRDs are installed in a version that the controllers support.
 
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
+use cli_core::util::json::ValueExt;
 use serde_json::Value;
 
 use super::{CheckId, Finding};
 use crate::commands::install;
-use crate::failure::Outcome;
-use crate::kubernetes::Kubernetes;
-use crate::util::json::ValueExt;
 
 const GROUP: &str = "gateway.networking.k8s.io";
 /// The resource that every Gateway API release has.

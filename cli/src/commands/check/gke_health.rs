@@ -5,14 +5,14 @@
 
 use std::collections::BTreeSet;
 
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::{Kubernetes, pod};
+use cli_core::util::json::ValueExt;
 use serde_json::{Value, json};
 use xds_api::network_policy::{named_port, selects};
 
 use super::pods::path;
 use super::{CheckId, Finding};
-use crate::failure::Outcome;
-use crate::kubernetes::{Kubernetes, pod};
-use crate::util::json::ValueExt;
 
 const GKE_API: &str = "/apis/cloud.google.com/v1";
 /// The annotations that name a Service's BackendConfigs, in order of precedence.

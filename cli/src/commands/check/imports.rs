@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
 use serde_json::Value;
 use xds_api::maille::v1 as api;
 
 use super::{CheckId, Finding};
-use crate::cluster::{Client, Cluster};
-use crate::failure::Outcome;
-use crate::kubernetes::Kubernetes;
 
 const PUBLISHED: &str = "/apis/multicluster.x-k8s.io/v1alpha1/serviceimports?labelSelector=app.kubernetes.io/managed-by%3Dmaille-controller";
 

@@ -1,14 +1,14 @@
 //! Finds the Ingresses that are not served. A refused one keeps its address, so its event counts
 //! too.
 
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
+use cli_core::util::json::ValueExt;
 use serde_json::Value;
 use xds_api::ingress::{CONTROLLER_NAME, class_of};
 
 use super::refusals::last_events;
 use super::{CheckId, Finding};
-use crate::failure::Outcome;
-use crate::kubernetes::Kubernetes;
-use crate::util::json::ValueExt;
 
 const API: &str = "/apis/networking.k8s.io/v1";
 

@@ -13,6 +13,8 @@ mod survey;
 
 use std::time::Duration;
 
+use cli_core::cluster::{Cluster, Credentials, RENEWAL};
+use cli_core::util::retry::{poll_until, try_poll_until};
 use jiff::Timestamp;
 use tonic::Status;
 use xds_api::generated::maille::v1 as api;
@@ -20,9 +22,7 @@ use xds_api::node::PROTECTION_LEVEL;
 
 use super::finding::{add_unknown, list_first};
 use super::{CheckId, Finding, POLL_INTERVAL, Scope};
-use crate::cluster::{Cluster, Credentials, RENEWAL};
 use crate::commands::operate::finalize::{UpgradePhase, UpgradeView};
-use crate::util::retry::{poll_until, try_poll_until};
 use survey::Survey;
 
 /// A new member writes its record and its issuing certificate within a second or two.

@@ -1,5 +1,7 @@
 //! Finds NetworkPolicies that block sidecars, and those that the mesh port leads past.
 
+use cli_core::kubernetes::pod;
+use cli_core::util::json::ValueExt;
 use serde_json::Value;
 use xds_api::application_ports::REDIRECTED_PORTS_ANNOTATION;
 use xds_api::network_policy::{CutOff, Direction, Isolation};
@@ -9,8 +11,6 @@ use xds_api::ports;
 use super::finding::Verdict;
 use super::{CheckId, Finding};
 use crate::commands::install::GATEWAY_LABEL;
-use crate::kubernetes::pod;
-use crate::util::json::ValueExt;
 
 const GUIDE: &str = "docs/guides/network-policies.md";
 const NOT_BLOCKED: &str = "no NetworkPolicy blocks traffic between sidecars";

@@ -13,16 +13,16 @@ mod translation;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::{Kubernetes, pod};
+use cli_core::util::json::ValueExt;
 use serde_json::Value;
 use xds_api::maille::v1 as api;
 
 use super::pods::path;
 use super::{CheckId, Finding, one_line};
-use crate::cluster::{Client, Cluster};
 use crate::commands::migrate::linkerd::translate_cluster;
-use crate::failure::Outcome;
-use crate::kubernetes::{Kubernetes, pod};
-use crate::util::json::ValueExt;
 use istio::IstioPolicies;
 use linkerd::LinkerdPolicies;
 use requirement::{ACKNOWLEDGED, MeshedPod, Need, Requirement};

@@ -5,15 +5,15 @@ mod load_balancers;
 
 use std::collections::BTreeSet;
 
+use cli_core::cluster::Cluster;
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
+use cli_core::util::json::ValueExt;
 use serde_json::Value;
 use tonic::Status;
 use xds_api::generated::maille::v1 as api;
 
 use super::{CheckId, Finding};
-use crate::cluster::Cluster;
-use crate::failure::Outcome;
-use crate::kubernetes::Kubernetes;
-use crate::util::json::ValueExt;
 
 /// Resources that make the API server call a Service: webhooks, CRD conversions, APIServices.
 const API_SERVER_CALLOUTS: [&str; 4] = [
@@ -191,7 +191,7 @@ pub(super) fn is_skipped(pod: &Value, port: u64) -> bool {
     // The node daemon keeps the arguments of its pods.
     let annotated = pod["metadata"]["annotations"]["config.maille.dev/skip-inbound-ports"].as_str();
     let mut skipped =
-        skipped.chain(annotated.filter(|_| crate::kubernetes::pod::enrolment(pod).is_some()));
+        skipped.chain(annotated.filter(|_| cli_core::kubernetes::pod::enrolment(pod).is_some()));
     skipped.any(|ranges| ranges.split(',').any(covers))
 }
 

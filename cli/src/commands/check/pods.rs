@@ -4,7 +4,15 @@ mod admitted;
 mod node;
 mod scrapers;
 
-use crate::kubernetes::pod::enrolment;
+use cli_core::cluster::Cluster;
+use cli_core::failure::{Failure, Outcome};
+use cli_core::kubernetes::Kubernetes;
+use cli_core::kubernetes::pod::enrolment;
+use cli_core::kubernetes::pod::{
+    can_have_sidecar, container_statuses, containers, is_active, is_injected, is_ready, name,
+};
+use cli_core::printer::pluralize;
+use cli_core::util::json::ValueExt;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use serde_json::{Map, Value, json};
 
@@ -13,16 +21,8 @@ use xds_api::maille::v1::StatusRequest;
 use super::control_plane::configuration;
 use super::network::MtlsPort;
 use super::{CheckId, Finding, Scope, add_unknown, network, one_line};
-use crate::cluster::Cluster;
 use crate::commands::install::GATEWAY_LABEL;
-use crate::failure::{Failure, Outcome};
 use crate::inject::INJECT_KEY;
-use crate::kubernetes::Kubernetes;
-use crate::kubernetes::pod::{
-    can_have_sidecar, container_statuses, containers, is_active, is_injected, is_ready, name,
-};
-use crate::printer::pluralize;
-use crate::util::json::ValueExt;
 use crate::util::suggest::closest_match;
 
 /// Linkerd's injection key. It applies with `linkerdCompat`, and Maille's key takes precedence.
@@ -349,8 +349,9 @@ fn has_image(container: &Value, expected: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use cli_core::kubernetes::pod::INJECTED_ANNOTATION;
+
     use super::*;
-    use crate::kubernetes::pod::INJECTED_ANNOTATION;
 
     fn missing_sidecars(namespaces: &[Value], pods: &[Value], keys: &[&str]) -> Finding {
         let injection = InjectionPolicy {

@@ -6,15 +6,15 @@ mod permissions;
 mod platform;
 mod pod_admission;
 
+use cli_core::args::connection::KubernetesArgs;
+use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::kubernetes::Kubernetes;
+use cli_core::util::json::ValueExt;
 use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{CheckId, Finding, balancing, cni, gateway_api, one_line, pods};
-use crate::args::KubernetesArgs;
 use crate::commands::install;
-use crate::failure::{Exit, Failure, Outcome};
-use crate::kubernetes::Kubernetes;
-use crate::util::json::ValueExt;
 
 /// An API group that only OpenShift has.
 const OPENSHIFT: &str = "/apis/security.openshift.io";

@@ -4,17 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
+use cli_core::util::json::ValueExt;
 use serde_json::Value;
 use xds_api::generated::maille::v1 as api;
 use xds_api::ingress::{CONTROLLER_NAME, PROTECTION_GAP, class_of};
 use xds_api::node::PROTECTION_LEVEL;
 
 use super::{CheckId, Finding, POLL_INTERVAL, poll_until};
-use crate::cluster::{Client, Cluster};
 use crate::commands::operate::status;
-use crate::failure::Outcome;
-use crate::kubernetes::Kubernetes;
-use crate::util::json::ValueExt;
 
 const NETWORKING: &str = "/apis/networking.k8s.io/v1";
 const GATEWAY_API: &str = "/apis/gateway.networking.k8s.io/v1";

@@ -1,10 +1,10 @@
 //! Prints the findings and decides the exit code.
 
+use cli_core::failure::{Failure, Outcome};
+use cli_core::printer::{Printer, Rows, eprint, pluralize};
 use serde::Serialize;
 
 use super::{Finding, Verdict};
-use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, Rows, eprint, pluralize};
 
 #[derive(Serialize)]
 struct CheckReport<'a> {

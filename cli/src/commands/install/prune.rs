@@ -1,13 +1,12 @@
 //! Finds resources to prune: those of an earlier installation that the current values omit.
 //! `kubectl apply` keeps them, so a load balancer stays open, or a webhook keeps rejecting pods.
 
+use cli_charts::{Chart, Manifest, plural};
+use cli_core::args::connection::KubernetesArgs;
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-
-use crate::args::KubernetesArgs;
-use crate::chart::{Chart, Manifest, plural};
-use crate::failure::Outcome;
-use crate::kubernetes::Kubernetes;
 
 use super::object_ref;
 

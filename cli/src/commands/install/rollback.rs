@@ -1,9 +1,8 @@
 //! Downgrade guard. An older CLI installs older images and older CRDs, which make Kubernetes drop
 //! fields from objects.
 
+use cli_core::failure::{Exit, Failure, Outcome};
 use serde_json::Value;
-
-use crate::failure::{Exit, Failure, Outcome};
 
 /// The version of this CLI and of its charts.
 const CLI_VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -44,10 +43,10 @@ fn sort_key(version: &str) -> Option<(Vec<u64>, bool)> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use cli_charts::Chart;
     use serde_json::json;
 
     use super::*;
-    use crate::chart::Chart;
 
     #[test]
     fn only_a_known_downgrade_is_rejected() {

@@ -1,11 +1,11 @@
 //! Guards against changes to the controllers' volumes. Kubernetes rejects a change to a
 //! StatefulSet's claim templates, but only after it has stored the new values.
 
+use cli_charts::Manifest;
+use cli_core::failure::{Exit, Failure, Outcome};
 use serde_json::Value;
 
-use crate::chart::Manifest;
-use crate::failure::{Exit, Failure, Outcome};
-use crate::kubernetes::claims::ControllerClaims;
+use crate::claims::ControllerClaims;
 
 /// Fails if the upgrade specifies other volumes than the deployed StatefulSet.
 pub(super) fn check(
@@ -90,10 +90,10 @@ fn parse_quantity(size: &str) -> u64 {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use cli_charts::Chart;
     use serde_json::json;
 
     use super::*;
-    use crate::chart::Chart;
 
     #[test]
     fn volume_changes_are_rejected() {

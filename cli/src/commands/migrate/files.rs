@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
+use cli_core::failure::{Exit, Failure, Outcome};
 use serde_json::{Value, json};
 use xds_api::yaml::{self, Budget};
 
-use crate::failure::{Exit, Failure, Outcome};
 use crate::objects::manifests;
 
 /// Passes each object to `add`, whose error gets the file and line. Every object has a `kind`.

@@ -3,16 +3,16 @@
 
 mod inventory;
 
+use cli_core::args::connection::KubernetesArgs;
+use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::printer::{Printer, Rows, eprint, one_line};
+use cli_core::util::json::ValueExt;
 use serde::Serialize;
 use serde_json::{Value, json};
 use xds_api::ingress::{self, Finding, Input, Severity, Translation};
 
 use super::report::{print_objects, push_findings, verdict};
-use crate::args::KubernetesArgs;
 use crate::args::migrate::MigrateIngress;
-use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::{Printer, Rows, eprint, one_line};
-use crate::util::json::ValueExt;
 use inventory::{Inventory, name_of};
 
 /// The verdict on one Ingress.

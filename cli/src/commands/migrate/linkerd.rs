@@ -1,24 +1,24 @@
-//! `maille migrate linkerd`: reads the input, and prints the results of [`crate::linkerd`].
+//! `maille migrate linkerd`: reads the input, and prints the results of [`cli_linkerd`].
 
 mod sources;
 mod text;
 
 use std::collections::BTreeSet;
 
+use cli_core::args::connection::KubernetesArgs;
+use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::kubernetes::Kubernetes;
+use cli_core::printer::{Printer, Rows, eprint, one_line};
+use cli_linkerd::input::{CONFIG_MAP, LinkerdInput};
+use cli_linkerd::order;
+use cli_linkerd::output::{Migration, is_generated};
+use cli_linkerd::source::{POLICY_GROUP, SourceId, SourceObject};
 use serde::Serialize;
 use serde_json::{Value, json};
 use xds_api::ingress::Finding;
 
 use super::report::{REFUSED, print_objects, push_findings, verdict};
-use crate::args::KubernetesArgs;
 use crate::args::migrate::MigrateLinkerd;
-use crate::failure::{Exit, Failure, Outcome};
-use crate::kubernetes::Kubernetes;
-use crate::linkerd::input::{CONFIG_MAP, LinkerdInput};
-use crate::linkerd::output::{Migration, is_generated};
-use crate::linkerd::source::{POLICY_GROUP, SourceId, SourceObject};
-use crate::linkerd::{self, order};
-use crate::printer::{Printer, Rows, eprint, one_line};
 
 /// The verdict on one object.
 #[derive(Debug, Serialize)]
@@ -36,10 +36,10 @@ pub(super) async fn run(
 ) -> Outcome {
     let edges = args.edges.as_deref().map(sources::edges).transpose()?;
     let input = read_input(args, target).await?;
-    let mut migration = linkerd::translate(&input, false);
+    let mut migration = cli_linkerd::translate(&input, false);
     let steps = order::propose(&input, &migration, &edges.unwrap_or_default(), args.audit);
     if args.audit {
-        migration = linkerd::translate(&input, true);
+        migration = cli_linkerd::translate(&input, true);
     }
     if let Some(namespace) = &input.only_namespace {
         keep_namespace(&mut migration, &input, namespace)?;
@@ -95,7 +95,7 @@ pub(crate) async fn translate_cluster(cluster: &Kubernetes) -> Outcome<Vec<Value
     if let Some(domain) = input.installed_trust_domain() {
         input.settings.mesh_trust_domain = domain;
     }
-    Ok(linkerd::translate(&input, false)
+    Ok(cli_linkerd::translate(&input, false)
         .objects
         .into_values()
         .collect())

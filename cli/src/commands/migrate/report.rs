@@ -1,11 +1,10 @@
 //! The verdicts and the manifests that every migration prints.
 
+use cli_core::failure::{FailureContext, Outcome};
+use cli_core::printer::{Printer, Rows, print_data};
 use serde::Serialize;
 use serde_json::json;
 use xds_api::ingress::{Finding, Severity};
-
-use crate::failure::{FailureContext, Outcome};
-use crate::printer::{Printer, Rows, print_data};
 
 pub(super) const REFUSED: &str = "Refused";
 

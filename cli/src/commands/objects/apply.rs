@@ -3,13 +3,13 @@
 mod wait;
 mod staged;
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::Outcome;
+use cli_core::printer::Printer;
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::objects::{Apply, DryRun};
-use crate::cluster::{Client, Cluster};
-use crate::failure::Outcome;
 use crate::objects::{manifests, results};
-use crate::printer::Printer;
 
 pub(in crate::commands) async fn run(args: &Apply, cluster: &Cluster, printer: Printer) -> Outcome {
     let namespace = &args.manifests.namespace;

@@ -1,14 +1,14 @@
 //! `maille delete`: deletes the selected objects, all or none.
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::{Exit, Outcome};
+use cli_core::printer::{Printer, eprint};
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::objects::{Delete, DryRun};
-use crate::cluster::{Client, Cluster};
 use crate::convergence;
-use crate::failure::{Exit, Outcome};
 use crate::objects::query::ObjectQuery;
 use crate::objects::{manifests, results};
-use crate::printer::{Printer, eprint};
 
 /// With `--ignore-not-found`, a write still fails if another user deletes one of the objects at the
 /// same moment. The next attempt skips that object.
@@ -124,11 +124,11 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::time::Duration;
 
+    use cli_core::cluster::Endpoint;
     use tokio_stream::wrappers::UnixListenerStream;
     use tonic::{service::Routes, transport::Server};
 
     use super::*;
-    use crate::cluster::Endpoint;
 
     #[tokio::test]
     async fn a_dry_run_is_not_sent_to_a_controller_that_would_ignore_the_flag() {

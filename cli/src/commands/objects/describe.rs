@@ -1,15 +1,16 @@
 //! `maille describe`: prints objects in detail, in a human-readable form.
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::{FailureContext, Outcome};
+use cli_core::printer::{Printer, eprint};
+use cli_core::util::json::ValueExt;
+use cli_core::util::yaml::to_yaml_text;
 use serde_json::Value;
 use xds_api::generated::maille::v1 as api;
 
 use super::get::table;
 use crate::args::objects::Describe;
-use crate::cluster::{Client, Cluster};
-use crate::failure::{FailureContext, Outcome};
 use crate::objects::query::{self, ObjectQuery};
-use crate::printer::{Printer, eprint};
-use crate::util::json::ValueExt;
 
 /// The column at which values start, after the longest title.
 const TITLE_WIDTH: usize = 14;
@@ -148,7 +149,7 @@ fn section(title: &str, part: &Value) -> Outcome<String> {
     if part.as_object().is_none_or(|fields| fields.is_empty()) {
         return Ok(entry(title, ""));
     }
-    let yaml = serde_saphyr::to_string(part).context("cannot write the object as YAML")?;
+    let yaml = to_yaml_text(part).context("cannot write the object as YAML")?;
     let lines: String = yaml.lines().flat_map(|line| ["  ", line, "\n"]).collect();
     Ok(format!("{title}\n{lines}"))
 }

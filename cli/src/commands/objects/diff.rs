@@ -5,17 +5,17 @@ mod traffic;
 
 use std::fmt::Write;
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::Outcome;
+use cli_core::printer::{Printer, eprint, pluralize};
 use serde::Serialize;
 use serde_json::Value;
 use similar::TextDiff;
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::objects::Diff;
-use crate::cluster::{Client, Cluster};
 use crate::convergence::warn_unreachable;
-use crate::failure::Outcome;
 use crate::objects::{manifests, results};
-use crate::printer::{Printer, eprint, pluralize};
 use crate::util::proto_yaml;
 
 use crate::commands::proxies::merge_previews;

@@ -1,12 +1,12 @@
 //! `maille explain`: prints the controllers' documentation of a kind or a field.
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::printer::Printer;
 use serde_json::{Value, json};
 use xds_api::generated::maille::v1::{self as api, FieldSchema};
 
 use crate::args::objects::Explain;
-use crate::cluster::{Client, Cluster};
-use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::Printer;
 use crate::util::suggest::closest_match;
 
 /// The width at which descriptions wrap, as in kubectl.

@@ -3,15 +3,15 @@
 pub(in crate::commands) mod table;
 mod watch;
 
+use cli_core::cluster::Cluster;
+use cli_core::failure::Outcome;
+use cli_core::printer::{Format, Printer, Rows, eprint, print_data};
 use serde::Serialize;
 use serde_json::Value;
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::objects::Get;
-use crate::cluster::Cluster;
-use crate::failure::Outcome;
 use crate::objects::query::{self, ObjectQuery, parse};
-use crate::printer::{Format, Printer, Rows, eprint, print_data};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

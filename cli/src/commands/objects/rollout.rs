@@ -4,15 +4,15 @@ mod status;
 
 use std::time::Duration;
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::{FailureContext, Outcome};
+use cli_core::printer::{Printer, Rows, eprint};
 use serde::Serialize;
 use xds_api::generated::maille::v1::{self as api, move_rollout_request::Step};
 
 use crate::args::objects::{Rollout, RolloutCommand};
-use crate::cluster::{Client, Cluster};
 use crate::convergence;
-use crate::failure::{FailureContext, Outcome};
 use crate::objects::results;
-use crate::printer::{Printer, Rows, eprint};
 
 #[derive(Serialize)]
 struct RolloutView {

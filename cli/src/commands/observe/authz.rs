@@ -5,14 +5,14 @@ mod evidence;
 mod policies;
 mod suggest;
 
+use cli_core::cluster::Cluster;
+use cli_core::failure::Outcome;
+use cli_core::printer::{Printer, Rows, eprint, or_dash};
+use cli_core::traffic::{self, DecisionRow, format_rate};
 use serde::Serialize;
 use xds_api::maille::v1::TrafficRequest;
 
 use crate::args::traffic::{Authz, AuthzAction};
-use crate::cluster::Cluster;
-use crate::failure::Outcome;
-use crate::printer::{Printer, Rows, eprint, or_dash};
-use crate::traffic::{self, DecisionRow, format_rate};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

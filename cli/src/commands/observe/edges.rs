@@ -1,15 +1,15 @@
 //! `maille edges`: who calls whom, and whether with mTLS.
 
+use cli_core::args::resource::ResourceKind;
+use cli_core::cluster::Cluster;
+use cli_core::failure::Outcome;
+use cli_core::printer::{Printer, Rows, eprint, or_dash, pluralize};
+use cli_core::traffic::{self, EdgeRow, Security};
 use serde::Serialize;
 use xds_api::maille::v1::TrafficRequest;
 use xds_api::maille::v1::traffic_request::Granularity;
 
-use crate::args::resource::ResourceKind;
 use crate::args::traffic::Edges;
-use crate::cluster::Cluster;
-use crate::failure::Outcome;
-use crate::printer::{Printer, Rows, eprint, or_dash, pluralize};
-use crate::traffic::{self, EdgeRow, Security};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -2,17 +2,17 @@
 
 mod operations;
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::{FailureContext, Outcome};
+use cli_core::printer::{Printer, Rows, eprint, or_dash};
+use cli_core::traffic::{self, Figures, PartyView};
+use cli_core::util::json::ValueExt;
 use serde::Serialize;
 use serde_json::Value;
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::objects::Routes;
-use crate::cluster::{Client, Cluster};
-use crate::failure::{FailureContext, Outcome};
 use crate::objects::query;
-use crate::printer::{Printer, Rows, eprint, or_dash};
-use crate::traffic::{self, Figures, PartyView};
-use crate::util::json::ValueExt;
 use operations::OperationView;
 
 /// The route kinds.

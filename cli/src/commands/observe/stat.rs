@@ -2,16 +2,17 @@
 
 mod loads;
 
+use cli_core::args::filter::PeerArgs;
+use cli_core::args::resource::{Resource, ResourceKind};
+use cli_core::cluster::Cluster;
+use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::printer::{Printer, Rows, eprint};
+use cli_core::traffic::{self, PartyView, ResourceRow};
 use serde::Serialize;
 use xds_api::maille::v1::traffic_request::{Dimension, Granularity, Perspective};
 use xds_api::maille::v1::{Flow, Party, TrafficRequest, TrafficSelector, WorkloadSummary};
 
-use crate::args::resource::{Resource, ResourceKind};
-use crate::args::traffic::{Direction, PeerArgs, Stat};
-use crate::cluster::Cluster;
-use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::{Printer, Rows, eprint};
-use crate::traffic::{self, PartyView, ResourceRow};
+use crate::args::traffic::{Direction, Stat};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

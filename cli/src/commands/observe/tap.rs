@@ -6,13 +6,14 @@ pub(in crate::commands) use session::{TapSession, request};
 
 use std::fmt::Write;
 
-use crate::args::traffic::Tap;
-use crate::cluster::Cluster;
-use crate::failure::{FailureContext, Outcome};
-use crate::printer::{
+use cli_core::cluster::Cluster;
+use cli_core::failure::{FailureContext, Outcome};
+use cli_core::printer::{
     Format, Printer, eprint, escape_json, is_output_closed, one_line, pluralize, print_data,
 };
-use crate::traffic::EventView;
+use cli_core::traffic::EventView;
+
+use crate::args::traffic::Tap;
 
 pub(in crate::commands) async fn run(args: &Tap, cluster: &Cluster, printer: Printer) -> Outcome {
     let mut request = request(&args.selection);

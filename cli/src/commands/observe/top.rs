@@ -6,11 +6,12 @@ mod table;
 
 use std::io::IsTerminal;
 
+use cli_core::cluster::Cluster;
+use cli_core::failure::Outcome;
+use cli_core::printer::{Printer, Rows, eprint};
+
 use super::tap::{TapSession, request};
 use crate::args::traffic::TapSelection;
-use crate::cluster::Cluster;
-use crate::failure::Outcome;
-use crate::printer::{Printer, Rows, eprint};
 use table::{COLUMNS, Order, TopTable};
 
 pub(in crate::commands) async fn run(

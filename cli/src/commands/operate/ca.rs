@@ -7,6 +7,9 @@ mod rotation;
 mod secrets;
 mod trust_domain;
 
+use cli_core::cluster::Cluster;
+use cli_core::failure::{Failure, FailureContext, Outcome};
+use cli_core::printer::{Printer, Rows, format_time, or_dash, pluralize, print_data};
 use jiff::Timestamp;
 use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
@@ -15,9 +18,6 @@ use xds_api::node::LEVEL;
 use xds_api::runtime::pem;
 
 use crate::args::operate::{Ca, CaAction};
-use crate::cluster::Cluster;
-use crate::failure::{Failure, FailureContext, Outcome};
-use crate::printer::{Printer, Rows, format_time, or_dash, pluralize, print_data};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -1,13 +1,12 @@
 //! `maille upgrade finalize`, and the state of an upgrade that `version` and `check` show.
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::{Failure, Outcome};
+use cli_core::printer::{Printer, format_time};
 use serde::Serialize;
 use tonic::Code;
 use xds_api::generated::maille::v1 as api;
 use xds_api::node::{HOLD_LABEL, LEVEL};
-
-use crate::cluster::{Client, Cluster};
-use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, format_time};
 
 const CONTEXT: &str = "cannot finalize the upgrade";
 

@@ -1,13 +1,13 @@
 //! `maille members`: lists and removes Raft members, and transfers leadership.
 
+use cli_core::cluster::{Client, Cluster, is_connection_lost};
+use cli_core::failure::{Failure, FailureContext, Outcome};
+use cli_core::printer::{Printer, Rows, yes_no};
 use serde::Serialize;
 use tonic::{Code, Status};
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::operate::{Members, MembersAction};
-use crate::cluster::{Client, Cluster, is_connection_lost};
-use crate::failure::{Failure, FailureContext, Outcome};
-use crate::printer::{Printer, Rows, yes_no};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

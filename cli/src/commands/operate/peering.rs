@@ -3,17 +3,17 @@
 use std::io::Read;
 use std::time::Duration;
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::{Failure, FailureContext, Outcome};
+use cli_core::printer::{Format, Printer, Rows, eprint, format_time};
+use cli_core::util::retry::poll_until;
 use serde::Serialize;
 use serde_json::Value;
 use xds_api::maille::v1 as api;
 
 use crate::args::peering::{OwnAddresses, Peering, PeeringAction, PeeringOptions};
-use crate::cluster::{Client, Cluster};
 use crate::commands::objects::get::table;
-use crate::failure::{Failure, FailureContext, Outcome};
 use crate::objects::results;
-use crate::printer::{Format, Printer, Rows, eprint, format_time};
-use crate::util::retry::poll_until;
 
 const KIND: &str = "Peering";
 /// Enough for the first attempts of both leaders, and for their proxies to ACK the new roots.

@@ -9,6 +9,10 @@ use std::io::Write;
 use std::path::Path;
 use std::process::Stdio;
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::{Exit, Failure, FailureContext, Outcome};
+use cli_core::printer::{Format, Printer, eprint, print_data};
+use cli_core::util::binaries;
 use jiff::Timestamp;
 use serde::Serialize;
 use tokio::process::Command;
@@ -18,10 +22,6 @@ use xds_api::generated::maille::v1 as api;
 use xds_api::mesh_version::{SNAPSHOT_KEY_HEADER, STALE_HEADER};
 
 use crate::args::operate::{Snapshot, SnapshotAction};
-use crate::cluster::{Client, Cluster};
-use crate::failure::{Exit, Failure, FailureContext, Outcome};
-use crate::printer::{Format, Printer, eprint, print_data};
-use crate::util::binaries;
 
 #[derive(Serialize)]
 struct SaveOutput {

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::printer::{Format, Printer, Rows, eprint, or_dash};
 use serde::Serialize;
 use tonic::{Code, Response, Status};
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::operate::Status as StatusArgs;
-use crate::cluster::{Client, Cluster};
-use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::{Format, Printer, Rows, eprint, or_dash};
 
 /// A controller without leader or quorum contact for this long has missed an election.
 const MAX_CONTACT_AGE_MILLIS: u64 = 3_000;
@@ -168,7 +168,7 @@ fn table(views: &[StatusView]) -> Rows {
             view.purged.to_string(),
             view.disk_bytes.to_string(),
             view.feature_level.to_string(),
-            crate::printer::yes_no(view.sealed).to_string(),
+            cli_core::printer::yes_no(view.sealed).to_string(),
             or_dash(view.mesh_hash.get(..16).unwrap_or_default()),
         ]);
     }

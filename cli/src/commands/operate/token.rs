@@ -1,14 +1,14 @@
 //! `maille token`: one-time join tokens for workloads and controllers.
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::{FailureContext, Outcome};
+use cli_core::printer::{Printer, Rows, eprint, format_time, or_dash};
 use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
 use xds_api::generated::maille::v1::create_token_request::Purpose;
 use xds_api::join_token::{JoinToken, JoinTokenError};
 
 use crate::args::operate::{Token, TokenAction, TokenCreate};
-use crate::cluster::{Client, Cluster};
-use crate::failure::{FailureContext, Outcome};
-use crate::printer::{Printer, Rows, eprint, format_time, or_dash};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -1,5 +1,8 @@
 //! `maille proxies --config NODE`: a client's xDS resources and their ACK status, from CSDS.
 
+use cli_core::cluster::Cluster;
+use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::printer::{Printer, Rows, eprint, or_dash};
 use serde::Serialize;
 use serde_json::Value;
 use tonic::{Response, Status};
@@ -9,9 +12,6 @@ use xds_api::envoy::service::status::v3::{ClientStatusRequest, ClientStatusRespo
 use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 use xds_api::envoy::r#type::matcher::v3::{NodeMatcher, StringMatcher};
 
-use crate::cluster::Cluster;
-use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::{Printer, Rows, eprint, or_dash};
 use crate::util::proto_yaml;
 
 /// The response header in which a controller counts its xDS streams that did not respond.

@@ -1,13 +1,12 @@
 //! `maille proxy logs`: a sidecar's log, or one pod's lines in the log of its node's daemon.
 
+use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::kubernetes::{Kubernetes, pod};
+use cli_core::printer::print_data;
+use cli_core::util::json::ValueExt;
 use futures_util::{AsyncBufReadExt, StreamExt, stream};
 use serde_json::Value;
 use xds_api::enrolment::DAEMON_NAME;
-
-use crate::failure::{Exit, Failure, Outcome};
-use crate::kubernetes::{Kubernetes, pod};
-use crate::printer::print_data;
-use crate::util::json::ValueExt;
 
 pub(super) async fn print(
     kubernetes: &Kubernetes,

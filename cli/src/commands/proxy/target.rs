@@ -1,12 +1,11 @@
 //! Resolves `--pod KIND/NAME` to a pod, as `kubectl logs` does.
 
+use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::kubernetes::Kubernetes;
+use cli_core::kubernetes::pod;
+use cli_core::printer::{eprint, pluralize};
+use cli_core::util::json::ValueExt;
 use serde_json::Value;
-
-use crate::failure::{Exit, Failure, Outcome};
-use crate::kubernetes::Kubernetes;
-use crate::kubernetes::pod;
-use crate::printer::{eprint, pluralize};
-use crate::util::json::ValueExt;
 
 /// The kinds that select pods: the API prefix, the plural, and the short name.
 const KINDS: [(&str, &str, &str); 6] = [

@@ -57,7 +57,7 @@ fn no_annotation_or_label_is_gone() -> anyhow::Result<()> {
     });
     let mut lines: Lines = settings.collect();
     // No table lists the others, so they are found as string literals.
-    for folder in ["controller", "cli/src", "init/src", "xds-api/src"] {
+    for folder in ["controller", "cli", "init/src", "xds-api/src"] {
         add_literals(&mut lines, &repository(folder))?;
     }
     // Only a test build of the release had this one.

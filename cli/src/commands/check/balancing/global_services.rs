@@ -1,15 +1,15 @@
 //! Checks the global Services of Cilium Cluster Mesh. Proxies select endpoints themselves, so they
 //! use those of other clusters only if Cilium publishes them in EndpointSlices.
 
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
+use cli_core::kubernetes::pod::name;
+use cli_core::util::json::ValueExt;
 use serde_json::Value;
 
 use super::plugins::cilium_configs;
 use super::settings::is_true;
 use crate::commands::check::{CheckId, Finding};
-use crate::failure::Outcome;
-use crate::kubernetes::Kubernetes;
-use crate::kubernetes::pod::name;
-use crate::util::json::ValueExt;
 
 /// An annotation, and its older name.
 type Annotation = [&'static str; 2];

@@ -1,10 +1,9 @@
 //! Finds the installations of Cilium and Calico, in any namespace.
 
+use cli_core::failure::{Exit, Outcome};
+use cli_core::kubernetes::Kubernetes;
+use cli_core::util::json::ValueExt;
 use serde_json::Value;
-
-use crate::failure::{Exit, Outcome};
-use crate::kubernetes::Kubernetes;
-use crate::util::json::ValueExt;
 
 const CALICO_API: &str = "crd.projectcalico.org/v1";
 pub(super) const FELIX_CONTAINER: &str = "calico-node";

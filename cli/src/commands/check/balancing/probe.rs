@@ -6,6 +6,11 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
+use cli_core::kubernetes::pod::{is_active, is_injected, is_ready, name};
+use cli_core::util::http_client::exchange_over;
+use cli_core::util::json::ValueExt;
 use futures_util::future::join_all;
 use http::{Method, StatusCode};
 use serde_json::Value;
@@ -13,11 +18,6 @@ use xds_api::ports::PROXY_ADMIN;
 
 use crate::commands::check::{CheckId, Finding, pods};
 use crate::commands::install::GATEWAY_LABEL;
-use crate::failure::Outcome;
-use crate::kubernetes::Kubernetes;
-use crate::kubernetes::pod::{is_active, is_injected, is_ready, name};
-use crate::util::http_client::exchange_over;
-use crate::util::json::ValueExt;
 
 const ID: CheckId = CheckId::SocketBalancing;
 /// Each node costs one port forwarding through the API server, and all run at once.
@@ -126,11 +126,11 @@ fn evaluate(
 
 #[cfg(test)]
 mod tests {
+    use cli_core::kubernetes::pod::INJECTED_ANNOTATION;
     use serde_json::json;
 
     use super::*;
     use crate::commands::check::Verdict;
-    use crate::kubernetes::pod::INJECTED_ANNOTATION;
 
     #[test]
     fn the_newest_ready_pod_of_each_node_is_probed() {

@@ -1,14 +1,14 @@
 //! Finds socket load balancing in the settings of Cilium and Calico. This needs no meshed pod, and
 //! can name the setting to change.
 
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
+use cli_core::kubernetes::pod::name;
+use cli_core::util::json::ValueExt;
 use serde_json::Value;
 
 use super::plugins;
 use crate::commands::check::{CheckId, Finding};
-use crate::failure::Outcome;
-use crate::kubernetes::Kubernetes;
-use crate::kubernetes::pod::name;
-use crate::util::json::ValueExt;
 
 /// Returns `None` if the cluster has neither Cilium nor Calico. It has both during a migration.
 pub(in crate::commands::check) async fn finding(

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cli_core::printer::pluralize;
 use xds_api::maille::v1::MemoryStatus;
 
 use super::survey::{ControllerHealth, Survey};
 use crate::commands::check::{CheckId, Finding};
-use crate::printer::pluralize;
 
 /// Certificates and leases need clocks that agree.
 const MAX_SKEW_MILLIS: i64 = 2_000;

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use cli_core::cluster::{Client, Cluster};
 use xds_api::generated::maille::v1 as api;
 
-use crate::cluster::{Client, Cluster};
 use crate::commands::check::finding::list_names;
 use crate::commands::check::{CheckId, Finding};
 

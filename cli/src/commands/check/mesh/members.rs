@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use cli_core::printer::pluralize;
 use xds_api::generated::maille::v1 as api;
 use xds_api::node::LEVEL;
 
 use super::survey::Survey;
 use crate::commands::check::{CheckId, Finding};
-use crate::printer::pluralize;
 
 const CLI_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// In log entries. Under load every follower is a few entries behind; at this lag it is not

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use cli_core::cluster::Cluster;
+use cli_core::printer::pluralize;
 use tokio::time::Instant;
 use xds_api::maille::v1::PeerTrustResponse;
 
-use crate::cluster::Cluster;
 use crate::commands::check::finding::list_names;
 use crate::commands::check::{CheckId, Finding};
 use crate::peer_trust::{self, POLL_INTERVAL};
-use crate::printer::pluralize;
 
 const ID: CheckId = CheckId::PeersCurrent;
 /// The time that a recent change gets to arrive, and a peered mesh to elect a leader.

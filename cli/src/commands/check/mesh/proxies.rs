@@ -1,11 +1,11 @@
 //! Checks of the proxies that the controllers know.
 
+use cli_core::cluster::Cluster;
+use cli_core::printer::pluralize;
 use xds_api::generated::maille::v1 as api;
 
-use crate::cluster::Cluster;
 use crate::commands::check::{CheckId, Finding};
 use crate::commands::proxies::merge_streams;
-use crate::printer::pluralize;
 
 /// A proxy that has not acknowledged a change after this long is stuck, not slow.
 const MAX_LAG_SECONDS: u64 = 30;

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
+use cli_core::cluster::Cluster;
+use cli_core::traffic::PartyView;
 use xds_api::maille::v1::traffic_request::{Granularity, Perspective};
 use xds_api::maille::v1::{TrafficRequest, TrafficRow, TrafficSelector};
 
-use crate::cluster::Cluster;
 use crate::commands::check::{CheckId, Finding};
-use crate::traffic::PartyView;
 
 const ID: CheckId = CheckId::ReplicasServe;
 /// The shortest window, so that earlier successes do not hide an outage.

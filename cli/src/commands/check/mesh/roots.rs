@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::Cluster;
+use cli_core::cluster::Cluster;
+use cli_core::printer::{format_time, pluralize};
 use xds_api::generated::maille::v1 as api;
 
 use crate::commands::check::{CheckId, Finding};
-use crate::printer::{format_time, pluralize};
 
 /// A root that expires within this time must be rotated now.
 const ROOT_WARNING_SECONDS: i64 = 30 * 24 * 3600;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use cli_core::cluster::Cluster;
 use jiff::Timestamp;
 use jiff::fmt::rfc2822;
 use tonic::metadata::MetadataMap;
 use xds_api::generated::maille::v1 as api;
 
-use crate::cluster::Cluster;
 use crate::commands::operate::status;
 
 /// How long a controller waits for a quorum to confirm the leader. Longer than an election.

@@ -1,9 +1,9 @@
 //! What Istio's policies require of a pod. No IO.
 
+use cli_core::util::json::ValueExt;
 use serde_json::{Value, json};
 
 use super::requirement::{MeshedPod, Need, RequiredPorts, Requirement};
-use crate::util::json::ValueExt;
 use xds_api::network_policy::selects;
 
 /// The default namespace of the policies that apply to the whole mesh.

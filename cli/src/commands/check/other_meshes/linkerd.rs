@@ -5,6 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use cli_core::util::json::ValueExt;
+use cli_linkerd::input::default_policy;
+use cli_linkerd::security::{selects_pod, uses_injected_labels};
+use cli_linkerd::workload::tcp_ports;
 use serde_json::Value;
 use xds_api::other_meshes::linkerd::{
     DEFAULT_INBOUND_POLICY, OPEN_POLICIES, REQUIRE_IDENTITY_PORTS,
@@ -12,10 +16,6 @@ use xds_api::other_meshes::linkerd::{
 
 use super::requirement::{MeshedPod, Need, RequiredPorts, Requirement};
 use super::translation::{AppliedPolicies, admits_by_host, covers, matches_all};
-use crate::linkerd::input::default_policy;
-use crate::linkerd::security::{selects_pod, uses_injected_labels};
-use crate::linkerd::workload::tcp_ports;
-use crate::util::json::ValueExt;
 
 /// The default namespace of the EgressNetworks that apply to all pods.
 const GLOBAL_EGRESS_NAMESPACE: &str = "linkerd-egress";

@@ -2,13 +2,13 @@
 //!
 //! Only the kind of protection and its ports are compared, not the clients that it admits.
 
+use cli_core::kubernetes::pod;
+use cli_core::util::json::ValueExt;
 use serde_json::Value;
 use xds_api::maille::v1::{PortProtection, WorkloadProtection};
 
 use crate::commands::check::plaintext::is_skipped;
 use crate::commands::install::GATEWAY_LABEL;
-use crate::kubernetes::pod;
-use crate::util::json::ValueExt;
 
 /// The annotation of a pod or a namespace that lists the policies which need no replacement.
 pub(super) const ACKNOWLEDGED: &str = "maille.dev/acknowledged-policies";

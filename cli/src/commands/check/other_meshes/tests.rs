@@ -2,12 +2,12 @@
 
 mod later_objects;
 
+use cli_linkerd::output::GENERATED_LABEL;
 use serde_json::json;
 use xds_api::other_meshes::linkerd::{DEFAULT_INBOUND_POLICY, REQUIRE_IDENTITY_PORTS};
 
 use super::*;
 use crate::commands::check::Verdict;
-use crate::linkerd::output::GENERATED_LABEL;
 
 /// A cluster with the pod `shop/web-1`, whose port `http` is 8080.
 struct Scenario {

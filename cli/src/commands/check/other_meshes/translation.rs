@@ -3,15 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cli_core::kubernetes::pod;
+use cli_core::util::json::ValueExt;
+use cli_linkerd::output::{GENERATED_LABEL, TRANSLATION_HASH};
+use cli_linkerd::security::server_policy_name;
 use serde_json::{Value, json};
 use xds_api::network_policy::selects;
 use xds_api::other_meshes::linkerd::OPEN_POLICIES;
 
 use super::requirement::{MeshedPod, Need};
-use crate::kubernetes::pod;
-use crate::linkerd::output::{GENERATED_LABEL, TRANSLATION_HASH};
-use crate::linkerd::security::server_policy_name;
-use crate::util::json::ValueExt;
 
 /// Compares the applied AuthorizationPolicies with the `current` output, in the namespaces that
 /// enforce earlier output. Returns the policies that differ, in each of their versions.

@@ -1,12 +1,12 @@
 //! Finds the Services whose pods a load balancer calls directly. Such a Service can have the type
 //! ClusterIP.
 
+use cli_core::kubernetes::Kubernetes;
+use cli_core::util::json::ValueExt;
 use serde_json::{Value, json};
 
 use super::{CalledPort, GATEWAY_LABEL};
 use crate::commands::check::one_line;
-use crate::kubernetes::Kubernetes;
-use crate::util::json::ValueExt;
 
 /// The controllers of Ingresses and Gateways whose proxies cannot have a sidecar. Those of AWS ALB
 /// and GKE are found by their TargetGroupBindings and endpoint groups.

@@ -1,14 +1,14 @@
 //! Finds meshed workloads whose pods the API server rejects, for example by a quota or a Pod
 //! Security level. Such pods never exist, so no check of pods can see them.
 
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
+use cli_core::kubernetes::pod;
+use cli_core::util::json::ValueExt;
 use serde_json::Value;
 
 use super::InjectionPolicy;
 use crate::commands::check::{CheckId, Finding};
-use crate::failure::Outcome;
-use crate::kubernetes::Kubernetes;
-use crate::kubernetes::pod;
-use crate::util::json::ValueExt;
 
 /// The kinds that create pods, as API group and resource. A Deployment does so by a ReplicaSet.
 const OWNERS: [(&str, &str); 4] = [

@@ -1,5 +1,8 @@
 //! Checks of the pods that the node daemon meshes.
 
+use cli_core::cluster::Cluster;
+use cli_core::kubernetes::{Kubernetes, pod};
+use cli_core::util::json::ValueExt;
 use serde_json::Value;
 use xds_api::enrolment::{
     DAEMON_NAME, ERROR_ANNOTATION, GATE_CONTAINER, LOWERED_REQUESTS_ANNOTATION, MODE_LABEL,
@@ -8,10 +11,7 @@ use xds_api::enrolment::{
 use xds_api::maille::v1::{Enrolment, StatusRequest};
 
 use super::{INJECT_KEY, inject_mode};
-use crate::cluster::Cluster;
 use crate::commands::check::{CheckId, Finding};
-use crate::kubernetes::{Kubernetes, pod};
-use crate::util::json::ValueExt;
 
 /// `settings` is the controllers' `injection` section.
 pub(super) async fn findings(

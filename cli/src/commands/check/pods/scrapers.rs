@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use cli_core::cluster::Cluster;
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
+use cli_core::util::json::ValueExt;
 use serde_json::Value;
 use xds_api::generated::maille::v1 as api;
 
-use crate::cluster::Cluster;
 use crate::commands::check::plaintext::{is_skipped, strict_ports};
 use crate::commands::check::{CheckId, Finding};
-use crate::failure::Outcome;
-use crate::kubernetes::Kubernetes;
-use crate::util::json::ValueExt;
 use xds_api::network_policy::{named_port, selects};
 use xds_api::ports;
 

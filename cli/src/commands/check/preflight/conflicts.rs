@@ -1,12 +1,12 @@
 //! Preflight checks for policies and other software that would conflict with sidecars.
 
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::{Kubernetes, pod};
+use cli_core::util::json::ValueExt;
 use serde_json::Value;
 
 use super::name;
 use crate::commands::check::{CheckId, Finding, network, pods};
-use crate::failure::Outcome;
-use crate::kubernetes::{Kubernetes, pod};
-use crate::util::json::ValueExt;
 
 /// Substrings of the injector webhook names of other meshes.
 const OTHER_MESHES: [(&str, &str); 4] = [

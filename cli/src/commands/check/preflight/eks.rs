@@ -1,12 +1,12 @@
 //! The preflight check of an Amazon EKS cluster.
 
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
+use cli_core::util::json::ValueExt;
 use serde_json::Value;
 
 use crate::commands::check::balancing::plugins::{calico_agents, cilium_configs};
 use crate::commands::check::{CheckId, Finding};
-use crate::failure::Outcome;
-use crate::kubernetes::Kubernetes;
-use crate::util::json::ValueExt;
 
 const VPC_CNI: &str = "/apis/apps/v1/namespaces/kube-system/daemonsets/aws-node";
 

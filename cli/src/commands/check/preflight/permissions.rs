@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use cli_charts::Manifest;
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
+use cli_core::util::json::ValueExt;
 use futures_util::future::join_all;
 use serde_json::json;
 
-use crate::chart::Manifest;
 use crate::commands::check::{CheckId, Finding};
 use crate::commands::install;
-use crate::failure::Outcome;
-use crate::kubernetes::Kubernetes;
-use crate::util::json::ValueExt;
 
 /// Checks that the user may create every resource type of an installation.
 pub(super) async fn finding(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Finding> {

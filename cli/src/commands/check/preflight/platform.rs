@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
+use cli_core::kubernetes::pod::is_ready;
+use cli_core::util::json::ValueExt;
 use jiff::Timestamp;
 use serde_json::Value;
 
 use super::name;
 use crate::commands::check::finding::list_names;
 use crate::commands::check::{CheckId, Finding};
-use crate::failure::Outcome;
-use crate::kubernetes::Kubernetes;
-use crate::kubernetes::pod::is_ready;
-use crate::util::json::ValueExt;
 
 /// The first minor version that supports `preStop.sleep`.
 const MIN_MINOR: u64 = 30;
@@ -160,10 +160,10 @@ pub(super) fn storage(classes: &[Value]) -> Finding {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use cli_charts::Chart;
     use serde_json::json;
 
     use super::*;
-    use crate::chart::Chart;
     use crate::commands::check::preflight::tests::check;
 
     #[test]

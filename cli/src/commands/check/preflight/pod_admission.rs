@@ -1,12 +1,12 @@
 //! Pod admission check. Submits a dry-run pod with a sidecar, so that every admission rule applies:
 //! Pod Security, vendor rules, Gatekeeper, Kyverno and quotas.
 
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
 use serde_json::{Value, json};
 
 use crate::commands::check::{CheckId, Finding};
-use crate::failure::Outcome;
 use crate::inject::INJECT_KEY;
-use crate::kubernetes::Kubernetes;
 
 /// Containers that the injector adds: the sidecar and the init container that redirects traffic.
 const INJECTED_CONTAINERS: usize = 2;

@@ -4,6 +4,11 @@ mod other_routes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cli_core::args::connection::KubernetesArgs;
+use cli_core::failure::Outcome;
+use cli_core::kubernetes::Kubernetes;
+use cli_core::printer::eprint;
+use cli_core::util::json::ValueExt;
 use controller_model::Kind;
 use controller_model::kinds::external_service::EgressSettings;
 use controller_model::manifest::value::read_generated;
@@ -11,13 +16,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use xds_api::ingress::{self, Environment, OtherRoute, Reference, ServiceLookup};
 
-use crate::args::KubernetesArgs;
 use crate::args::migrate::MigrateIngress;
 use crate::commands::migrate::files;
-use crate::failure::Outcome;
-use crate::kubernetes::Kubernetes;
-use crate::printer::eprint;
-use crate::util::json::ValueExt;
 
 /// The kinds that are read, each with its API path and its plural.
 const KINDS: [(&str, &str, &str); 8] = [

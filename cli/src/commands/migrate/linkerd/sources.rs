@@ -3,20 +3,20 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::kubernetes::Kubernetes;
+use cli_core::printer::{eprint, one_line};
+use cli_core::util::json::ValueExt;
+use cli_linkerd::input::{CONFIG_MAP, ROUTE_CRD};
+use cli_linkerd::order::ObservedEdge;
+use cli_linkerd::source::{
+    GATEWAY_GROUP, MAILLE_GROUP, POLICY_GROUP, PROFILE_GROUP, SourceObject, is_linkerd_group,
+};
 use serde_json::json;
 
 use crate::args::migrate::MigrateLinkerd;
 use crate::commands::migrate::files;
-use crate::failure::{Exit, Failure, Outcome};
-use crate::kubernetes::Kubernetes;
-use crate::linkerd::input::{CONFIG_MAP, ROUTE_CRD};
-use crate::linkerd::order::ObservedEdge;
-use crate::linkerd::source::{
-    GATEWAY_GROUP, MAILLE_GROUP, POLICY_GROUP, PROFILE_GROUP, SourceObject, is_linkerd_group,
-};
 use crate::objects::manifests;
-use crate::printer::{eprint, one_line};
-use crate::util::json::ValueExt;
 
 /// The kinds that every cluster serves, each with its API version.
 const BUILT_IN: [(&str, &str); 10] = [

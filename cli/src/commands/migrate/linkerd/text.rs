@@ -1,10 +1,9 @@
 //! The order of namespaces as a table, and patches as commands.
 
+use cli_core::printer::{Printer, Rows};
+use cli_linkerd::order::MigrationStep;
+use cli_linkerd::source::SourceId;
 use serde_json::{Value, json};
-
-use crate::linkerd::order::MigrationStep;
-use crate::linkerd::source::SourceId;
-use crate::printer::{Printer, Rows};
 
 const EVIDENCE: &str = "\
 Calls are known from the identities that policies name (policy), from Services named in containers'

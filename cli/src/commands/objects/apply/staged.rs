@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::printer::{Printer, eprint, pluralize};
 use xds_api::generated::maille::v1::{self as api, move_rollout_request::Step};
 
 use super::wait;
 use crate::args::objects::Apply;
-use crate::cluster::{Client, Cluster};
 use crate::commands::objects::rollout;
 use crate::convergence;
-use crate::failure::{Exit, Failure, Outcome};
 use crate::objects::{manifests, results};
-use crate::printer::{Printer, eprint, pluralize};
 
 pub(super) async fn run(
     args: &Apply,

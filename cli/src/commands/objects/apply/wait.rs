@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use cli_core::cluster::Cluster;
+use cli_core::failure::{Exit, Failure, FailureContext, Outcome};
 use xds_api::generated::maille::v1::{self as api, object_result::Outcome as Change};
 
-use crate::cluster::Cluster;
 use crate::convergence;
-use crate::failure::{Exit, Failure, FailureContext, Outcome};
 use crate::objects::query;
 
 /// Waits up to `limit`, if there is one, until all proxies have ACKed the applied objects.

@@ -1,11 +1,10 @@
 //! The flows whose outcome a change affects.
 
+use cli_core::explanation::{attribute, format_share, outcome_name};
+use cli_core::printer::{Rows, or_dash, pluralize};
+use cli_core::traffic::{PartyView, format_rate};
 use serde::Serialize;
 use xds_api::maille::v1::{self as api, Outcome};
-
-use crate::explanation::{attribute, format_share, outcome_name};
-use crate::printer::{Rows, or_dash, pluralize};
-use crate::traffic::{PartyView, format_rate};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

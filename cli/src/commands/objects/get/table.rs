@@ -1,10 +1,9 @@
 //! The tables of `maille get`: one for each kind, with the columns that the controller sends.
 
+use cli_core::cluster::Cluster;
+use cli_core::failure::Outcome;
+use cli_core::printer::{Format, Printer, Rows, or_dash, print_data, truncated_list};
 use xds_api::generated::maille::v1 as api;
-
-use crate::cluster::Cluster;
-use crate::failure::Outcome;
-use crate::printer::{Format, Printer, Rows, or_dash, print_data, truncated_list};
 
 /// Maximum number of lagging proxies listed in a cell.
 const MAX_LISTED: usize = 3;

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cli_core::cluster::Cluster;
+use cli_core::failure::{Failure, Outcome};
+use cli_core::printer::{Printer, eprint, is_output_closed, print_data};
 use xds_api::generated::maille::v1 as api;
 
 use super::{print_each, table};
-use crate::cluster::Cluster;
-use crate::failure::{Failure, Outcome};
 use crate::objects::query::{ObjectQuery, QueryResult, key};
-use crate::printer::{Printer, eprint, is_output_closed, print_data};
 
 /// The delay after each query. It limits the load that a watch causes in a busy mesh.
 const MIN_INTERVAL: Duration = Duration::from_millis(250);

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use cli_core::cluster::Cluster;
+use cli_core::failure::{Failure, Outcome};
+use cli_core::printer::{Printer, eprint};
 use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
 
-use crate::cluster::Cluster;
-use crate::failure::{Failure, Outcome};
 use crate::objects::query;
-use crate::printer::{Printer, eprint};
 
 /// The delay between two reads of the status. It limits the load in a busy mesh.
 const MIN_INTERVAL: Duration = Duration::from_millis(250);

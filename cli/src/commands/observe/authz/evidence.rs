@@ -1,12 +1,12 @@
 //! Decides what one row of traffic proves that a client needs. No IO.
 
+use cli_core::traffic::{PartyView, is_meshed};
 use xds_api::maille::v1::flow::Protocol;
 use xds_api::maille::v1::{Flow, Mesh, TrafficStats};
 use xds_api::traffic::ERROR_REASONS;
 
 use super::operations;
 use crate::args::traffic::AuthzSuggest;
-use crate::traffic::{PartyView, is_meshed};
 
 /// The failures of traffic that the server's policies may have allowed. With the others, the server
 /// was not reached, or the traffic was malformed.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cli_core::traffic::PartyView;
 use serde::Serialize;
 use xds_api::maille::v1::party::Kind;
 use xds_api::maille::v1::{Mesh, Party, TrafficRow, WorkloadSummary};
@@ -9,7 +10,6 @@ use xds_api::maille::v1::{Mesh, Party, TrafficRow, WorkloadSummary};
 use super::evidence::{self, Evidence};
 use super::operations::{Operation, operations};
 use crate::args::traffic::AuthzSuggest;
-use crate::traffic::PartyView;
 
 /// The prefixes of labels that differ between an owner's pods or revisions.
 const VOLATILE_LABELS: [&str; 10] = [

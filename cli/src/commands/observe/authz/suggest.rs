@@ -1,16 +1,16 @@
 //! `maille authz suggest`: prints the policies that admit the observed traffic.
 
+use cli_core::args::resource::Resource;
+use cli_core::cluster::Cluster;
+use cli_core::failure::{Exit, Failure, FailureContext, Outcome};
+use cli_core::printer::{Format, Printer, eprint, print_data};
+use cli_core::traffic;
 use serde_json::json;
 use xds_api::maille::v1::TrafficRequest;
 use xds_api::maille::v1::traffic_request::Dimension;
 
 use super::policies::suggest;
-use crate::args::resource::Resource;
 use crate::args::traffic::AuthzSuggest;
-use crate::cluster::Cluster;
-use crate::failure::{Exit, Failure, FailureContext, Outcome};
-use crate::printer::{Format, Printer, eprint, print_data};
-use crate::traffic;
 
 pub(super) async fn run(args: &AuthzSuggest, cluster: &Cluster, printer: Printer) -> Outcome {
     let namespace = traffic::scope_namespace(&args.scope);

@@ -1,12 +1,11 @@
 //! The traffic of `maille routes`: the figures of each rule, and the requests that no rule covers,
 //! by gRPC method or path template.
 
+use cli_core::printer::{Rows, or_dash};
+use cli_core::traffic::{Figures, PartyView, route_traffic};
 use serde::Serialize;
 use xds_api::maille::v1::traffic_request::{Dimension, Perspective};
 use xds_api::maille::v1::{TrafficRequest, TrafficRow, TrafficSelector};
-
-use crate::printer::{Rows, or_dash};
-use crate::traffic::{Figures, PartyView, route_traffic};
 
 /// The columns of a rule's or an operation's traffic. The actual figures count each attempt.
 pub(super) const COLUMNS: [&str; 9] = [

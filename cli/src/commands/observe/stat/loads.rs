@@ -1,12 +1,11 @@
 //! The clients' load reports (LRS) in the JSON output of `maille stat`, with one entry for each
 //! client and Service port.
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::Outcome;
 use serde::Serialize;
 use xds_api::maille::v1 as api;
 use xds_api::node::ENVOY_AGENT;
-
-use crate::cluster::{Client, Cluster};
-use crate::failure::Outcome;
 
 /// The longest window for which controllers retain load reports.
 const MAX_WINDOW_SECONDS: u32 = 300;

@@ -3,6 +3,11 @@
 use std::error::Error;
 use std::time::Duration;
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::{Exit, Failure, FailureContext, Outcome};
+use cli_core::printer::{eprint, pluralize};
+use cli_core::traffic;
+use cli_core::util::signals::ShutdownSignals;
 use futures_util::stream::{self, LocalBoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use tokio::signal::unix::SignalKind;
@@ -11,11 +16,6 @@ use tonic::{Code, Streaming};
 use xds_api::maille::v1::{self as api, Mesh, TapFilter, TapRequest, TapResponse};
 
 use crate::args::traffic::{Direction, TapSelection};
-use crate::cluster::{Client, Cluster};
-use crate::failure::{Exit, Failure, FailureContext, Outcome};
-use crate::printer::{eprint, pluralize};
-use crate::traffic;
-use crate::util::signals::ShutdownSignals;
 
 /// How long a tap continues after its end, because proxies report twice a second.
 const LAST_REPORTS_DELAY: Duration = Duration::from_millis(700);

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use cli_core::failure::Outcome;
+use cli_core::printer::{one_line, pluralize};
+use cli_core::util::terminal::{Screen, is_quit};
 use ratatui::Frame;
 use ratatui::crossterm::event::KeyCode;
 use ratatui::layout::{Constraint, Layout};
@@ -11,9 +14,6 @@ use ratatui::widgets::{Row, Table};
 
 use super::table::{COLUMNS, Order, TopTable};
 use crate::commands::observe::tap::TapSession;
-use crate::failure::Outcome;
-use crate::printer::{one_line, pluralize};
-use crate::util::terminal::{Screen, is_quit};
 
 /// Short enough to respond to keys, and long enough to use little CPU.
 const FRAME_INTERVAL: Duration = Duration::from_millis(200);

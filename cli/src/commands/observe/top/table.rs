@@ -4,10 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
+use cli_core::traffic::{Figures, PartyView};
 use serde::Serialize;
 use xds_api::maille::v1::{Direction, Flow, ObservedFlow, Party, TapResponse, TrafficStats};
-
-use crate::traffic::{Figures, PartyView};
 
 pub(super) const COLUMNS: [&str; 14] = [
     "dir",

@@ -5,6 +5,9 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::printer::Printer;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::Serialize;
@@ -12,9 +15,6 @@ use xds_api::generated::maille::v1 as api;
 use xds_api::runtime::pem;
 
 use super::{pkcs7, rotation};
-use crate::cluster::{Client, Cluster};
-use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::Printer;
 
 /// Far more than a chain with OpenSSL's text, also in UTF-16.
 const MAX_FILE_BYTES: u64 = 256 * 1024;

@@ -1,14 +1,14 @@
 //! Certificate revocation: `maille ca revoke`, `unrevoke` and `revoked`.
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::Outcome;
+use cli_core::printer::{Printer, Rows, eprint, format_time, or_dash};
 use serde::Serialize;
 use tokio::time::Instant;
 use xds_api::generated::maille::v1 as api;
 use xds_api::spiffe::SpiffeId;
 
 use crate::args::operate::Revoke;
-use crate::cluster::{Client, Cluster};
-use crate::failure::Outcome;
-use crate::printer::{Printer, Rows, eprint, format_time, or_dash};
 use crate::{convergence, peer_trust};
 
 #[derive(Serialize)]

@@ -1,16 +1,16 @@
 //! Root CA rotation: starts it, aborts it and shows its progress.
 
-use crate::printer::eprint;
 use std::time::Duration;
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::{Failure, Outcome};
+use cli_core::printer::eprint;
+use cli_core::printer::{Printer, format_time, one_line, pluralize, with_progress};
+use cli_core::util::retry::try_poll_until;
 use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
 
 use super::{CertificateView, certificate};
-use crate::cluster::{Client, Cluster};
-use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, format_time, one_line, pluralize, with_progress};
-use crate::util::retry::try_poll_until;
 use crate::{convergence, peer_trust};
 
 const CANNOT_START: &str = "cannot start the root CA rotation";

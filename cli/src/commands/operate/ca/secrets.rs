@@ -2,12 +2,11 @@
 
 use std::path::Path;
 
+use cli_core::cluster::{Client, Cluster, NextCredentials};
+use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::printer::{Printer, eprint};
 use serde::Serialize;
 use xds_api::maille::v1::{RotateSecretsRequest, RotateSecretsResponse, SecretsStep};
-
-use crate::cluster::{Client, Cluster, NextCredentials};
-use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::{Printer, eprint};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use cli_core::cluster::{Client, Cluster};
+use cli_core::failure::{Failure, Outcome};
+use cli_core::printer::{Printer, eprint, pluralize};
 use serde::Serialize;
 use xds_api::maille::v1 as api;
 
-use crate::cluster::{Client, Cluster};
 use crate::convergence;
-use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, eprint, pluralize};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -9,10 +9,9 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use cli_core::printer::eprint;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
-
-use crate::printer::eprint;
 
 /// The prefix of a file that is still being written.
 pub(super) const PARTIAL: &str = ".maille-partial-";

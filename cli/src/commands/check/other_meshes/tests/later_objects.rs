@@ -1,9 +1,10 @@
 //! Pods and Servers that are newer than the applied output of `maille migrate linkerd`.
 
+use cli_linkerd::input::LinkerdInput;
+use cli_linkerd::source::SourceObject;
+use cli_linkerd::translate;
+
 use super::*;
-use crate::linkerd::input::LinkerdInput;
-use crate::linkerd::source::SourceObject;
-use crate::linkerd::translate;
 
 const LINKERD_VERSION: &str = "policy.linkerd.io/v1beta3";
 /// Each default policy, with a letter for the clients that it admits: with and without an identity,

@@ -1,12 +1,12 @@
 //! The objects that are not translated, but that may serve the `auth-url` of an Ingress.
 
+use cli_core::kubernetes::Kubernetes;
+use cli_core::printer::eprint;
+use cli_core::util::json::ValueExt;
 use serde_json::{Value, json};
 use xds_api::ingress::OtherRoute;
 
 use super::name_of;
-use crate::kubernetes::Kubernetes;
-use crate::printer::eprint;
-use crate::util::json::ValueExt;
 
 const AUTH_URL: &str = "nginx.ingress.kubernetes.io/auth-url";
 const MAILLE: &str = "maille.dev/v1alpha1";

@@ -1,0 +1,4 @@
+//! Envoy as a sidecar: its command line and its bootstrap config.
+
+pub mod arguments;
+pub mod bootstrap;

@@ -1,0 +1,3 @@
+//! The xDS bootstrap config of proxyless gRPC apps.
+
+pub mod bootstrap;

@@ -1,0 +1,9 @@
+//! Helpers that know nothing of the mesh.
+
+pub mod json;
+pub mod yaml;
+pub mod retry;
+pub mod signals;
+pub mod terminal;
+pub mod binaries;
+pub mod http_client;

@@ -1,0 +1,72 @@
+//! Application-level TLS, which the mesh carries as opaque traffic.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use cli_core::failure::{Failure, FailureContext, Outcome};
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector, client};
+
+/// The name in the applications' certificate. It is unknown to the mesh.
+const SERVER_NAME: &str = "application.example";
+
+/// Generates a self-signed certificate and its key as one PEM file. All applications of a run serve
+/// with it, and clients trust it.
+pub(crate) fn certificate() -> Outcome<String> {
+    let generated = rcgen::generate_simple_self_signed([SERVER_NAME.to_string()]);
+    let generated = generated.context("cannot generate the demo applications' certificate")?;
+    Ok(generated.cert.pem() + &generated.signing_key.serialize_pem())
+}
+
+/// Builds the server's TLS acceptor.
+pub(super) fn acceptor(file: &Path) -> Outcome<TlsAcceptor> {
+    let (chain, key) = (read_chain(file)?, read_key(file)?);
+    let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_safe_default_protocol_versions()
+        .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
+    let config = config.map_err(|error| cert_failure(file, error))?;
+    Ok(TlsAcceptor::from(Arc::new(config)))
+}
+
+/// Builds a client config that trusts only this certificate.
+pub(super) fn client_config(file: &Path) -> Outcome<Arc<ClientConfig>> {
+    let mut roots = RootCertStore::empty();
+    for certificate in read_chain(file)? {
+        roots
+            .add(certificate)
+            .map_err(|error| cert_failure(file, error))?;
+    }
+    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(|error| cert_failure(file, error))?;
+    Ok(Arc::new(
+        config.with_root_certificates(roots).with_no_client_auth(),
+    ))
+}
+
+/// Performs the client's TLS handshake.
+pub(super) async fn connect(
+    config: Arc<ClientConfig>,
+    stream: TcpStream,
+) -> std::io::Result<client::TlsStream<TcpStream>> {
+    let name = ServerName::try_from(SERVER_NAME).map_err(std::io::Error::other)?;
+    TlsConnector::from(config).connect(name, stream).await
+}
+
+fn read_chain(file: &Path) -> Outcome<Vec<CertificateDer<'static>>> {
+    let pems = CertificateDer::pem_file_iter(file);
+    let chain = pems.and_then(Iterator::collect);
+    chain.map_err(|error| cert_failure(file, error))
+}
+
+fn read_key(file: &Path) -> Outcome<PrivateKeyDer<'static>> {
+    PrivateKeyDer::from_pem_file(file).map_err(|error| cert_failure(file, error))
+}
+
+fn cert_failure(file: &Path, error: impl std::error::Error + Send + Sync + 'static) -> Failure {
+    Failure::failed(format!("cannot use the certificate in {}", file.display())).caused_by(error)
+}

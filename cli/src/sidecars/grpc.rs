@@ -1,3 +1,0 @@
-//! The xDS bootstrap config of proxyless gRPC apps.
-
-pub(crate) mod bootstrap;
