@@ -20,7 +20,8 @@ DIST ?= target/dist
 # The flags are those of tests/peers/fetch, which then reuses the packages that vet has compiled.
 GO_VET := CGO_ENABLED=0 go vet -trimpath -gcflags=all=-dwarf=false .
 
-.PHONY: dev test test-changed test-system test-kubernetes test-guest test-all build-tests lint lint-release lint-scripts \
+.PHONY: dev test test-changed test-system test-kubernetes test-guest test-all \
+	qualify qualify-status binaries build-tests lint lint-release lint-scripts \
 	conformance conformance-multicluster demo-kubernetes \
 	bench fuzz docs release release-macos install uninstall deb images dist publish \
 	version setup setup-system setup-bench
@@ -35,39 +36,41 @@ dev: setup
 
 # Needs only cargo.
 test: build-tests
-	@tests/run core
+	@tests/run test core
 
 # The unit tests of the changed crates, and their mesh tests. BASE: the commit to compare with.
 test-changed: setup
 	@tests/changed $(BASE)
 
-# The Envoy, gRPC, partition and Kubernetes suites. Needs root and Go.
-test-system: setup-system build-tests
-	@tests/run interop kubernetes
+# The rest of CI's tests: Envoy, gRPC, partitions and Kubernetes. Needs root and Go.
+test-system: setup
+	@tests/run test interop generated kubernetes
 
-test-kubernetes: setup-system build-tests
-	@tests/run kubernetes
+test-kubernetes: setup
+	@tests/run test kubernetes
 
 # The packages and the node mode on a Debian system with systemd and cgroup v2, under QEMU.
-test-guest: build-tests
-	@tests/setup guest
-	@cli/packaging/licenses $(TARGET) >/dev/null # Installs cargo-about outside the time limits.
-	@tests/run guest
+test-guest: setup
+	@tests/run test guest/packages guest/node-mode
 
-# Everything else, with long runs at full length, and with Kubernetes built from source.
-test-all: export MAILLE_TEST_FULL = 1
-test-all: setup-system lint build-tests
-	@tests/setup release
-	@tests/run core interop kubernetes release
-	@$(MAKE) conformance conformance-multicluster
-	@$(MAKE) conformance ARGS=--node-mode
-	@CASES=counts $(MAKE) bench ARGS=proxies PGO=0
+# The units of tests/units.yaml that have not passed on this tree, at full length, for at most
+# MINUTES. SHARD: groups or units to run instead of all.
+qualify: MINUTES ?= 35
+qualify: setup
+	@tests/run qualify --minutes=$(MINUTES) $(SHARD)
 
-# No `main.rs` and no doc comment holds a test, so these are not compiled as tests.
-build-tests: setup
-	$(BUILD)
-	cargo test --workspace --lib --no-run
-	cargo test --workspace --profile dev --test '*' --no-run
+qualify-status:
+	@tests/run status $(SHARD)
+
+# All units, without a time limit.
+test-all: setup
+	@tests/run qualify --again
+
+binaries: setup
+	@$(BUILD)
+
+build-tests: binaries
+	@tests/run check
 
 lint: lint-scripts lint-release
 	cargo fmt --all --check
@@ -79,7 +82,7 @@ lint-release:
 	$(TOOLS) actionlint
 	$(TOOLS) cargo-deny --locked check licenses bans sources
 
-# Only `make test-all` uses and vets the large peers, which take minutes to compile.
+# Only the qualification vets the large peers, which take minutes to compile.
 lint-scripts: LARGE := cert-manager network-policies otel-collector
 lint-scripts: setup-system
 	shellcheck $(SCRIPTS)

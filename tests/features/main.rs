@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
+/// The packages without a library, on which no other can depend.
+const PROGRAMS: [&str; 2] = ["bare-relay", "maille-test-runner"];
+
 /// Returns each crate that a selection needs, with its features.
 fn features(selection: &str) -> BTreeSet<String> {
     let output = Command::new(env!("CARGO"))
@@ -13,7 +16,7 @@ fn features(selection: &str) -> BTreeSet<String> {
     let text = String::from_utf8_lossy(&output.stdout);
     let lines = text
         .lines()
-        .filter(|it| !it.is_empty() && !it.starts_with("bare-relay"));
+        .filter(|it| !it.is_empty() && !PROGRAMS.iter().any(|name| it.starts_with(name)));
     lines
         .map(|it| it.trim_end_matches(" (*)").to_owned())
         .collect()

@@ -59,6 +59,7 @@ pub use pod_watch::{PodWatcher, WatchedPod};
 pub use pods::{connect_from, find_process, listen_in};
 pub use product::{chart, helm};
 pub use prometheus::PROMETHEUS;
+pub use sandbox::remove_abandoned;
 pub use settings::{NODE_ADDRESS, NodeId};
 
 use binaries::KubeBinaries as Programs;

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::io::Write;
 
-/// Returns `full` under `make test-all`, which sets `MAILLE_TEST_FULL`, and `short` otherwise.
+/// Returns `full` under `make qualify`, which sets `MAILLE_TEST_FULL`, and `short` otherwise.
 pub fn short_or_full<T>(short: T, full: T) -> T {
     if std::env::var_os("MAILLE_TEST_FULL").is_some() {
         full

@@ -14,7 +14,7 @@ use crate::writers::Writers;
 
 /// Kill rounds and acknowledged writes in the main case.
 const SHORT_RUN: (u64, u64) = (8, 6_000);
-/// Kill rounds and acknowledged writes under `make test-all`.
+/// Kill rounds and acknowledged writes under `make qualify`.
 const FULL_RUN: (u64, u64) = (30, 50_000);
 /// Controllers replaced in sequence during the first half of the rounds. Each must install a
 /// snapshot. Whether others must too depends on the machine's speed.

@@ -29,6 +29,8 @@ const LOAD_SECONDS: usize = 6;
 const KILLS: usize = 10;
 /// The limit on the median failover. `maille dev --check` only warns above it.
 const MAX_FAILOVER_MILLIS: f64 = 800.0;
+/// Short enough to rule out an election timeout, and three times a transfer on an idle machine.
+const MAX_GRACEFUL_FAILOVER: Duration = Duration::from_millis(700);
 /// The same size as in etcd's own benchmark.
 const VALUE_BYTES: usize = 256;
 /// Number of distinct keys per client.
@@ -73,7 +75,7 @@ async fn main() -> anyhow::Result<()> {
     for subject in &mut subjects {
         let mut times = Vec::new();
         for _ in 0..kills {
-            times.push(failover(subject).await?.as_secs_f64() * 1e3);
+            times.push(failover(subject, Subject::kill).await?.as_secs_f64() * 1e3);
         }
         times.sort_by(f64::total_cmp);
         let (first, last) = (times[0], times[kills - 1]);
@@ -87,6 +89,13 @@ async fn main() -> anyhow::Result<()> {
             "the median failover is above {MAX_FAILOVER_MILLIS} ms"
         );
     }
+    let [maille, _] = &mut subjects;
+    let graceful = failover(maille, Subject::stop).await?;
+    println!("maille after a graceful stop: {} ms", graceful.as_millis());
+    anyhow::ensure!(
+        graceful < MAX_GRACEFUL_FAILOVER,
+        "writes stalled for {graceful:?} after a graceful stop"
+    );
     Ok(())
 }
 
@@ -189,7 +198,10 @@ async fn write_until(
     Ok(times)
 }
 
-async fn failover(subject: &mut Subject) -> anyhow::Result<Duration> {
+async fn failover(
+    subject: &mut Subject,
+    stop: impl AsyncFn(&mut Subject, usize) -> anyhow::Result<()>,
+) -> anyhow::Result<Duration> {
     let leader = subject.leader().await?;
     let mut survivors = Vec::new();
     for index in subject
@@ -201,10 +213,10 @@ async fn failover(subject: &mut Subject) -> anyhow::Result<Duration> {
         writer.write("failover", "before").await?;
         survivors.push(writer);
     }
-    subject.kill(leader).await?;
+    stop(subject, leader).await?;
     let started = Instant::now();
     wait::until(
-        "a write succeeds after the leader is killed",
+        "a write succeeds after the leader has exited",
         FAILOVER_TIMEOUT,
         async || {
             let mut last = Ok(());

@@ -85,6 +85,14 @@ impl Subject {
         }
     }
 
+    /// Stops a member gracefully.
+    pub(crate) async fn stop(&mut self, index: usize) -> anyhow::Result<()> {
+        match self {
+            Self::Maille(cluster) => cluster.stop(index).await,
+            Self::Etcd(_) => anyhow::bail!("the benchmark only kills etcd"),
+        }
+    }
+
     pub(crate) fn restart(&mut self, index: usize) -> anyhow::Result<()> {
         match self {
             Self::Maille(cluster) => cluster.start(index),

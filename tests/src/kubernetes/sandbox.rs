@@ -218,7 +218,7 @@ fn hierarchies() -> Vec<PathBuf> {
 }
 
 /// Removes the sandboxes of test processes that have exited.
-fn remove_abandoned() {
+pub fn remove_abandoned() {
     let found = std::fs::read_dir("/run/netns")
         .into_iter()
         .flatten()

@@ -266,7 +266,7 @@ async fn rotate_root(cluster: &Kubernetes) -> anyhow::Result<()> {
     wait_until_healthy(cluster).await.map(drop)
 }
 
-/// In CI, the next test covers an installation on the pod network.
+/// In CI, `calls::getting_started` covers an installation on the pod network.
 mod full_tier {
     use super::*;
 

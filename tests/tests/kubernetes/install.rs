@@ -252,7 +252,7 @@ async fn check_nothing_forbidden(cluster: &Kubernetes) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// In CI, `cli` upgrades an installation, and `calls::faults` replaces its controllers.
+/// In CI, `calls::faults` replaces the controllers of an installation.
 mod full_tier {
     use super::*;
 

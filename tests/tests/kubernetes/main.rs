@@ -1,7 +1,7 @@
 //! End-to-end tests on a real Kubernetes cluster, with a real kubelet and pods.
 //!
 //! The tests in `calls` need the machine to themselves, so `tests/run` runs them first, one at a
-//! time. Those in a module named `full_tier` run only in `make test-all`.
+//! time. `tests/units.yaml` says which tests CI runs.
 
 mod bug_report;
 mod calls;

@@ -1,6 +1,6 @@
 //! End-to-end tests of the mesh with real processes, one file for each property.
 //!
-//! `tests/run` lists the tests that wait for a minute or more, and runs them beside the others.
+//! `tests/units.yaml` says which tests need other programs, and which of them CI runs.
 
 #![allow(clippy::unwrap_used)]
 

@@ -639,9 +639,15 @@ fn cache_follows_the_creation_and_deletion_of_every_kind() {
     check(&steps, &Dialect::ALL).unwrap();
 }
 
+/// Runs this many cases in `make qualify`, and otherwise a fifth, because each takes seconds.
+fn slow_cases(cases: u32) -> ProptestConfig {
+    let is_full = std::env::var_os("MAILLE_TEST_FULL").is_some();
+    ProptestConfig::with_cases(if is_full { cases } else { cases / 5 })
+}
+
 // These are the slowest tests, so they are split in two to run in parallel.
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
+    #![proptest_config(slow_cases(60))]
 
     #[test]
     fn cached_envoy_resources_equal_fresh_ones(steps in prop::collection::vec(step(), 1..40)) {

@@ -30,30 +30,25 @@ const FORBIDDEN: u16 = 9090;
 const HOST_PORT: u16 = 8126;
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// In CI, `faults` replaces pods and controllers, and the `partitions` suite cuts hosts off.
-mod full_tier {
-    use super::*;
+#[test]
+fn network_policies_hold_through_a_drain_and_a_power_cut() -> anyhow::Result<()> {
+    Kubernetes::exclusive(async |cluster| {
+        deploy(cluster).await?;
+        check_mesh_port_reports(cluster).await?;
+        switch_ports(cluster).await?;
+        check_host_port(cluster).await?;
+        join_and_leave(cluster).await?;
+        full_node::check_upgrade(cluster).await?;
 
-    #[test]
-    fn network_policies_hold_through_a_drain_and_a_power_cut() -> anyhow::Result<()> {
-        Kubernetes::exclusive(async |cluster| {
-            deploy(cluster).await?;
-            check_mesh_port_reports(cluster).await?;
-            switch_ports(cluster).await?;
-            check_host_port(cluster).await?;
-            join_and_leave(cluster).await?;
-            full_node::check_upgrade(cluster).await?;
-
-            kubectl(
-                cluster,
-                "drain node2 --ignore-daemonsets --delete-emptydir-data --force",
-            )
-            .await?;
-            cluster.await_rollout(SHOP, "deployment/api").await?;
-            check_no_failures(cluster, SHOP).await?;
-            check_power_cut(cluster).await
-        })
-    }
+        kubectl(
+            cluster,
+            "drain node2 --ignore-daemonsets --delete-emptydir-data --force",
+        )
+        .await?;
+        cluster.await_rollout(SHOP, "deployment/api").await?;
+        check_no_failures(cluster, SHOP).await?;
+        check_power_cut(cluster).await
+    })
 }
 
 async fn kubectl(cluster: &Kubernetes, line: &str) -> anyhow::Result<String> {

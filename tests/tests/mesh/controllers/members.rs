@@ -239,18 +239,17 @@ async fn leadership_transfers_on_request_and_before_a_graceful_stop() -> anyhow:
     ensure!(cluster.ready().await? == next);
     write_services(&cluster, 1).await?;
 
-    cluster.stop(next).await?;
-    let start = std::time::Instant::now();
+    // The write benchmark limits how long this transfer takes.
+    let process = cluster.controllers[next].process.take();
+    let mut process = process.context("the leader is not running")?;
+    process.signal(rustix::process::Signal::TERM)?;
+    ensure!(process.wait_exit(JOIN_TIMEOUT).await?.success());
+    let log = process.log();
+    ensure!(log.contains("transferred leadership"), "{log}");
     wait::until("a write is accepted again", JOIN_TIMEOUT, async || {
         write_services(&cluster, 1).await
     })
     .await?;
-    // Short enough to rule out an election timeout, and three times a transfer on an idle machine.
-    let elapsed = start.elapsed();
-    ensure!(
-        elapsed < Duration::from_millis(700),
-        "writes stalled for {elapsed:?} after a graceful stop"
-    );
     Ok(())
 }
 

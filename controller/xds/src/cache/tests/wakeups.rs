@@ -209,7 +209,7 @@ const SETTINGS: [&str; 3] = [
 ];
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 15, ..ProptestConfig::default() })]
+    #![proptest_config(slow_cases(15))]
 
     /// Each case starts with about half of the objects, because steps rarely build long chains.
     #[test]

@@ -9,14 +9,13 @@ mod site;
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, ensure};
-use maille_tests::tier::short_or_full;
 use serde_json::Value;
 
 use super::proxies::{Edge, Proxies, observe};
 use site::{ANNOTATIONS, Site};
 
 const HSTS: &str = "strict-transport-security";
-const SAMPLE: usize = 100;
+const SETS: usize = 500;
 /// The sets that are generated and applied together.
 const BATCH: u64 = 50;
 const MAX_REPORTS: usize = 8;
@@ -25,7 +24,7 @@ const MAX_REPORTS: usize = 8;
 async fn generated_ingresses_that_work_behave_as_in_nginx() -> anyhow::Result<()> {
     let wanted = match std::env::var("MAILLE_INGRESS_SETS") {
         Ok(text) => text.parse()?,
-        Err(_) => short_or_full(SAMPLE, 500),
+        Err(_) => SETS,
     };
     let (mut compared, mut reports) = (0, Vec::new());
     let (mut annotations, mut statuses) = (BTreeSet::new(), BTreeMap::new());

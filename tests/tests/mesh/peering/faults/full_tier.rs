@@ -1,5 +1,5 @@
 //! Random combinations of faults between two meshes of three controllers, during root rotations.
-//! In CI, `faults`, `outage` and `failover` cover them one by one.
+//! In CI, `faults` and `outage` cover them one by one.
 
 use maille_tests::tier;
 use rand::rngs::StdRng;

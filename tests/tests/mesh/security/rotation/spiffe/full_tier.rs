@@ -1,5 +1,5 @@
 //! SPIFFE's libraries for Java and Python. In CI, `workload_api` sends their headers, and
-//! `go_spiffe_keeps_its_mtls_and_its_bundle_through_renewals_and_a_rotation` checks the chain.
+//! `x509_svid` checks the certificates.
 
 use maille_tests::binaries::repository;
 
