@@ -1,4 +1,5 @@
-# Runs CI on every change, and releases a tag such as v1.2.3. See docs/guides/release.md.
+# Runs CI on every change, and the qualification every night. Releases a tag such as v1.2.3 once it
+# has passed both. See docs/guides/release.md.
 name: CI
 
 on:
@@ -6,13 +7,20 @@ on:
     branches: [main]
     tags: ["v*"]
   pull_request:
+  schedule:
+    - cron: "23 1 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+env:
+  # As in .ci/run, so that all jobs can use its cache.
+  CARGO_PROFILE_DEV_DEBUG: 0
 
 jobs:
   test:
@@ -25,7 +33,7 @@ jobs:
           # The compatibility tests build earlier releases from the history.
           fetch-depth: 0
           persist-credentials: false
-      - name: Check that the tag is the version
+      - name: Check that the tag is the version, and has release notes
         if: github.ref_type == 'tag'
         run: |
           version=$(make --silent version)
@@ -33,23 +41,37 @@ jobs:
             echo "::error::the tag is $GITHUB_REF_NAME, but Cargo.toml has version $version"
             exit 1
           fi
-      - uses: actions/setup-go@v6
-        with:
-          go-version-file: tests/peers/kubernetes/go.mod
-          cache-dependency-path: tests/peers/*/go.sum
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
-      - run: rustup toolchain install
-      - uses: Swatinem/rust-cache@v2
-        with:
-          # Pull requests read the cache of main. Caches of their own would evict it.
-          save-if: ${{ github.ref == 'refs/heads/main' }}
+          cli/packaging/notes
+      - uses: ./.github/actions/setup
       - run: make lint-release
       - run: make docs
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
       - name: Let the cache actions prune and read the files that root created
         run: sudo chown -R "$USER" target ~/.cargo "$(go env GOCACHE)" "$(go env GOMODCACHE)"
+
+  qualify:
+    if: github.ref_type == 'tag' || github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    strategy:
+      fail-fast: false
+      matrix:
+        group: [checks, conformance, core, generated, guest, interop, kubernetes, release]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 330
+    env:
+      SHARD: ${{ matrix.group }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" make --keep-going qualify qualify-status MINUTES=300
+      - uses: actions/upload-artifact@v6
+        if: always()
+        with:
+          name: qualify-${{ matrix.group }}-${{ github.run_attempt }}
+          path: target/qualify
+          retention-days: 14
 
   build-macos:
     runs-on: ubuntu-24.04
@@ -115,16 +137,13 @@ jobs:
           KUBECONFIG=kubeconfig ./maille check --pre 2>&1 | tee output
           grep 'invalid peer certificate' output
 
-  release:
+  build-release:
     if: github.ref_type == 'tag'
-    needs: [test, test-macos]
+    needs: build-macos
     runs-on: ubuntu-24.04
     # Unlike Ubuntu's, Debian's package sources have both architectures.
     container: rust:bookworm
     timeout-minutes: 240
-    permissions:
-      contents: write
-      packages: write
     defaults:
       run:
         shell: bash
@@ -140,7 +159,6 @@ jobs:
           git config --global --add safe.directory "$PWD"
           rustup toolchain install
           rustup target add aarch64-unknown-linux-gnu
-          apt-get update -qq && apt-get install -y -qq gh
       - uses: actions/download-artifact@v7
         with:
           name: macos
@@ -149,6 +167,52 @@ jobs:
           make dist BIN_darwin_amd64=target/macos/darwin-amd64
           BIN_darwin_arm64=target/macos/darwin-arm64
           DOWNLOAD_URL="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME"
+      - uses: actions/upload-artifact@v6
+        with:
+          name: release
+          path: |
+            target/dist
+            target/dist-bin/amd64
+          retention-days: 7
+
+  test-release:
+    needs: build-release
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - uses: actions/download-artifact@v7
+        with:
+          name: release
+          path: target
+      - name: Run the mesh suite on the binaries that will be published
+        run: |
+          export MAILLE_BIN=$PWD/target/dist-bin/amd64
+          chmod +x "$MAILLE_BIN"/maille*
+          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" tests/run test core interop generated --only=mesh
+
+  release:
+    needs: [test, qualify, test-macos, test-release]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      contents: write
+      packages: write
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: sudo apt-get update -qq && sudo apt-get install -y -qq skopeo
+      - uses: actions/download-artifact@v7
+        with:
+          name: release
+          path: target
       - name: Publish the images and charts
         env:
           TOKEN: ${{ github.token }}
@@ -163,4 +227,6 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
-        run: gh release create "$GITHUB_REF_NAME" --notes-file CHANGELOG.md target/dist/*
+        run: |
+          cli/packaging/notes >target/notes.md
+          gh release create "$GITHUB_REF_NAME" --notes-file target/notes.md target/dist/*

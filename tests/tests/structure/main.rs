@@ -1,6 +1,7 @@
 //! Structure tests: the dependencies and the size of each crate, the order of modules, and the size
 //! of folders. Test code is exempt.
 
+mod coverage;
 mod manifests;
 mod rules;
 mod samples;
