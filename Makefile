@@ -12,7 +12,7 @@ BUILD := cargo build --workspace --bins --examples
 SCRIPTS := .ci/run tests/bench tests/changed tests/fuzz tests/run tests/setup tests/skew-clock \
 	tests/peers/fetch tests/peers/guest/build tests/fixtures/record docs/site/build \
 	$(addprefix cli/packaging/,build build-macos common deb dist images images-dev index installers \
-		licenses man notes oci pgo publish sbom sysroot)
+		license-report licenses man notes oci pgo publish sbom sysroot)
 # tests/setup installs tools there.
 TOOLS := PATH="$(CURDIR)/target/tools/bin:$$PATH"
 ARCHITECTURES ?= amd64 arm64
@@ -24,7 +24,7 @@ GO_VET := CGO_ENABLED=0 go vet -trimpath -gcflags=all=-dwarf=false .
 	qualify qualify-status binaries build-tests lint lint-release lint-scripts \
 	conformance conformance-multicluster demo-kubernetes \
 	bench fuzz docs release release-macos install uninstall deb images dist publish \
-	version setup setup-system setup-bench
+	license-report version setup setup-system setup-bench
 # Ctrl-C must reach `maille dev`, which cleans up.
 .NOTPARALLEL:
 
@@ -81,6 +81,12 @@ lint-release:
 	@tests/setup lint
 	$(TOOLS) actionlint
 	$(TOOLS) cargo-deny --locked check licenses bans sources
+	cli/packaging/license-report check
+
+# Updates the checked-in licences of the crates. The first run compiles cargo-about.
+license-report:
+	@tests/setup license-report
+	@cli/packaging/license-report update
 
 # Only the qualification vets the large peers, which take minutes to compile.
 lint-scripts: LARGE := cert-manager network-policies otel-collector

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 use std::sync::LazyLock;
@@ -11,7 +12,7 @@ use maille_tests::tier::skip;
 
 use super::dist::IMAGES;
 use super::images::unpack;
-use super::{build, is_installed, run};
+use super::{build, copy_files, error_of, is_installed, run};
 
 /// Components that no list of crates shows, each with a phrase of its licence.
 const PHRASES: [(&str, &str); 12] = [
@@ -125,4 +126,39 @@ fn images_carry_the_licenses_of_all_that_they_link_and_copy() {
     }
     check_debian_licenses(&directory.path().join("maille-init"));
     check_debian_package(&directory.path().join("maille-proxy"), "ca-certificates");
+}
+
+#[test]
+fn a_stale_report_fails_the_check_and_marks_the_copyright_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    copy_files(&["Cargo.toml", "Cargo.lock", "cli"], root);
+    for entry in fs::read_dir(repository("")).unwrap() {
+        let entry = entry.unwrap();
+        let link = root.join(entry.file_name());
+        if !link.exists() && entry.file_name() != "target" {
+            symlink(entry.path(), link).unwrap();
+        }
+    }
+    // The scripts look here first, so any use of cargo-about fails.
+    fs::create_dir_all(root.join("target/tools/bin")).unwrap();
+    symlink("/bin/false", root.join("target/tools/bin/cargo-about")).unwrap();
+    let script = |name: &str| Command::new(root.join("cli/packaging").join(name));
+    run(script("license-report").arg("check"));
+
+    // Pretend that Cargo.lock has had an update of tokio since the report.
+    let path = root.join("cli/packaging/license-report.tsv");
+    let report = fs::read_to_string(&path).unwrap();
+    fs::write(&path, report.replace("\ttokio\t1.", "\ttokio\t0.")).unwrap();
+    let error = error_of(script("license-report").arg("check"));
+    assert!(error.contains("run 'make license-report'"), "{error}");
+    let copyright = run(script("licenses").arg("x86_64-unknown-linux-gnu"));
+    let missing: Vec<&str> = copyright
+        .lines()
+        .filter_map(|line| line.strip_prefix("MISSING: the licence of "))
+        .collect();
+    assert!(
+        missing.len() == 1 && missing[0].starts_with("tokio-1."),
+        "{missing:?}"
+    );
 }
