@@ -108,7 +108,8 @@ enum Source {
     Full(Bytes),
     Http1(Incoming),
     Http2 {
-        receive: RecvBody,
+        /// Boxed, because each message is moved dozens of times.
+        receive: Box<RecvBody>,
         /// The stream's share of its connection, if this proxy opened the stream.
         _lease: Option<StreamLease>,
         /// Cancels the rest of the request, which would keep an abandoned stream open.
@@ -179,7 +180,7 @@ impl Body {
             return Self::empty();
         }
         Source::Http2 {
-            receive,
+            receive: Box::new(receive),
             _lease: lease,
             upload,
         }

@@ -226,7 +226,8 @@ pub async fn send_final_response(
     };
     let result = loop {
         let Some(watch) = &watch else {
-            break sending.await;
+            // By reference, or this future would need space for a second copy.
+            break (&mut sending).await;
         };
         tokio::select! {
             biased;
