@@ -7,8 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, error, info, warn};
@@ -124,7 +126,12 @@ impl Stage {
         name: &str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        let handle = runtime.spawn(task);
+        // With the box, tokio's task code is compiled once, instead of for each caller.
+        self.watch(name, runtime.spawn(task.boxed()));
+    }
+
+    /// Reports the exit of a critical task.
+    fn watch(&self, name: &str, handle: JoinHandle<()>) {
         let (stage, task) = (self.name.to_string(), name.to_owned());
         let (stopping, exit_tx) = (self.stopping.clone(), self.exit_tx.clone());
         self.tasks.spawn(async move {
@@ -149,9 +156,12 @@ impl Stage {
 
     /// Spawns a task that may finish, such as one for a connection or a stream.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(name, task.boxed());
+    }
+
+    fn spawn_boxed(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         let stage = self.name.clone();
-        // There are tens of thousands of these tasks, so avoid a watcher task, and avoid a wrapping
-        // async block, which would double the future's size.
+        // There are tens of thousands of these tasks, so avoid a watcher task.
         let task = AssertUnwindSafe(task).catch_unwind().map(move |outcome| {
             if outcome.is_err() {
                 error!(stage = &*stage, task = name, "panicked");
