@@ -122,6 +122,8 @@ fn packages_are_installed_upgraded_rebooted_and_purged() {
 async fn boot(cluster: &Cluster) -> anyhow::Result<Guest> {
     let files = cluster.path().join("files");
     let released = Binaries::released(Release::LAST);
+    // Without this file, the script of 0.4.0 would compile cargo-about.
+    std::fs::write(released.directory().join("copyright"), "")?;
     for (name, script, binaries) in [
         ("old", Release::LAST.source("cli/packaging/deb"), &released),
         ("new", repository("cli/packaging/deb"), Binaries::get()),
