@@ -20,7 +20,7 @@ use crate::cases::{Case, case};
 use crate::comparison::settings::Build;
 use crate::comparison::table::median;
 use crate::maille;
-use crate::pair::{Addresses, ProxyPair};
+use crate::pair::ProxyPair;
 
 /// Each load has one request in flight. With more, the counts would depend on how requests happen
 /// to be batched.
@@ -47,8 +47,11 @@ struct RequestCounts {
 /// The counts of each load, by architecture.
 type Record = BTreeMap<String, BTreeMap<String, RequestCounts>>;
 
-pub(crate) async fn run(directory: &Path, backend: Addresses) -> anyhow::Result<()> {
-    let measured = measure(directory, backend).await?;
+pub(crate) fn run(directory: &Path) -> anyhow::Result<()> {
+    // On two threads, a race decides whether the client and the server write a head and its body
+    // together, which adds noise to gRPC's counts.
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let measured = runtime.enable_all().build()?.block_on(measure(directory))?;
     let (path, architecture) = (repository(RECORD), std::env::consts::ARCH);
     let mut record: Record = serde_json::from_slice(&std::fs::read(&path)?)?;
     let recorded = record.remove(architecture).unwrap_or_default();
@@ -85,10 +88,8 @@ pub(crate) async fn run(directory: &Path, backend: Addresses) -> anyhow::Result<
     Ok(())
 }
 
-async fn measure(
-    directory: &Path,
-    backend: Addresses,
-) -> anyhow::Result<BTreeMap<String, RequestCounts>> {
+async fn measure(directory: &Path) -> anyhow::Result<BTreeMap<String, RequestCounts>> {
+    let (_server, backend) = crate::start_backend().await?;
     let launcher = directory.join("callgrind");
     let script = format!(
         "#!/bin/sh\nexec valgrind --tool=callgrind --callgrind-out-file=\"$0.%p\" '{}' \"$@\"\n",

@@ -36,12 +36,7 @@ mod training;
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
-    let http = Backend::start("bench", "127.0.0.1:0".parse()?).await?;
-    let backend = Addresses {
-        http1: http.address(),
-        grpc: http.address(),
-        tcp: opaque::serve(backend::echo_nonzero).await?,
-    };
+    let (_server, backend) = start_backend().await?;
     if std::env::var_os("TRAINING").is_some() {
         return training::run(backend).await;
     }
@@ -68,12 +63,22 @@ async fn main() -> anyhow::Result<()> {
     })
     .await?;
     if is_selected("CASES", "counts") {
-        counts::run(directory, backend).await?;
+        tokio::task::block_in_place(|| counts::run(directory))?;
     }
     if is_selected("CASES", "features") {
         features::run(directory, backend).await?;
     }
     Ok(())
+}
+
+async fn start_backend() -> anyhow::Result<(Backend, Addresses)> {
+    let server = Backend::start("bench", "127.0.0.1:0".parse()?).await?;
+    let addresses = Addresses {
+        http1: server.address(),
+        grpc: server.address(),
+        tcp: opaque::serve(backend::echo_nonzero).await?,
+    };
+    Ok((server, addresses))
 }
 
 async fn compare_trained(
