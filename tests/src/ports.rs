@@ -1,6 +1,6 @@
 //! Allocates free ports on 127.0.0.1 that do not collide across tests and test processes.
 
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU16, Ordering};
 use tokio::net::TcpSocket;
@@ -27,7 +27,7 @@ pub fn free() -> SocketAddr {
             continue;
         };
         let address = SocketAddr::from(([127, 0, 0, 1], port));
-        if is_bindable(address) && UdpSocket::bind(address).is_ok() {
+        if is_bindable(address) && !has_udp_socket(port) {
             CLAIMED
                 .lock()
                 .expect("the lock is not poisoned")
@@ -62,6 +62,33 @@ fn is_bindable(address: SocketAddr) -> bool {
     bound.is_ok()
 }
 
+/// Reads the kernel's tables. A probing socket would block the port in the way described above,
+/// because UDP has no state between bound and listening.
+fn has_udp_socket(port: u16) -> bool {
+    let suffix = format!(":{port:04X}");
+    ["udp", "udp6"].iter().any(|table| {
+        // A kernel without IPv6 has no second table.
+        let sockets = std::fs::read_to_string(format!("/proc/thread-self/net/{table}"));
+        sockets.unwrap_or_default().lines().any(|socket| {
+            let local_address = socket.split_whitespace().nth(1);
+            local_address.is_some_and(|address| address.ends_with(&suffix))
+        })
+    })
+}
+
 /// A random start offset, which only reduces collisions between concurrent test processes.
 static START: std::sync::LazyLock<u16> =
     std::sync::LazyLock::new(|| rand::random_range(0..LAST - FIRST));
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_udp_socket_is_found_without_binding_its_port() {
+        let address = free();
+        assert!(!has_udp_socket(address.port()));
+        let _socket = std::net::UdpSocket::bind(address).unwrap();
+        assert!(has_udp_socket(address.port()));
+    }
+}
