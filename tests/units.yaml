@@ -48,6 +48,7 @@
       tests: [upgrades::traffic]
     - {name: rollback-hosts, tier: full, peers: *upgrade-peers, tests: [upgrades::rollback::hosts]}
     - {name: rollback-kubernetes, tier: full, peers: *upgrade-peers, tests: [upgrades::rollback::kubernetes]}
+    - {name: guard, tier: full, peers: [released, etcd, coredns, helm, kubernetes], tests: [upgrades::guard]}
     - {name: upgrades, tier: full, peers: *upgrade-peers, tests: [upgrades]}
     - {name: flow, tier: full, class: exclusive, peers: [released], tests: [flow::released]}
 
@@ -111,6 +112,8 @@
     - {name: delivery, tier: full, class: exclusive, peers: [prometheus], tests: [kubernetes::delivery]}
     - {name: external-ca, tier: full, class: exclusive, peers: [cert-manager, spiffe, vault], tests: [kubernetes::external_ca]}
     - {name: check, tier: full, peers: [multicluster], tests: [kubernetes::check::*::full_tier]}
+    - {name: everyday, tier: full, tests: [kubernetes::check::everyday]}
+    - {name: repairs, tier: full, tests: [kubernetes::install::repair, kubernetes::install::uninstall]}
     - {name: cni, tier: full, tests: [kubernetes::cni::full_tier]}
     - {name: life-cycles, tier: full, tests: [kubernetes::lifecycle::full_tier]}
     # In CI, calls installs with the CLI, and replaces the controllers.
@@ -130,6 +133,7 @@
       tests: [kubernetes::check, kubernetes::cli, kubernetes::cni, kubernetes::injection, kubernetes::install]
     - name: discovery
       tests: [kubernetes::endpoints, kubernetes::hosts, kubernetes::peering, kubernetes::sidecars, kubernetes::sync]
+    - {name: outage, tests: [kubernetes::outage]}
     - {name: routes, tests: [kubernetes::ingress, kubernetes::routes]}
     - {name: security, tests: [kubernetes::identity, kubernetes::lifecycle, kubernetes::rbac]}
 

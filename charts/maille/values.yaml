@@ -105,7 +105,8 @@ injector:
   # The end of the identities in that header: Linkerd's namespace and its trust domain. If empty,
   # it is linkerd.cluster.local.
   linkerdIdentityDomain: ""
-  # Namespaces that the injector ignores, in addition to the release namespace.
+  # Namespaces that Maille leaves alone, such as those of another mesh: they get no sidecars, and
+  # webhook calls only for Maille's own kinds. The release namespace gets no sidecars either.
   excludedNamespaces: [kube-system]
   # Default settings for all sidecars: the `config.maille.dev/*` annotations without the prefix, for
   # example `proxy-memory-request: 64Mi`.
@@ -113,10 +114,10 @@ injector:
   # The Envoy image for pods that request Envoy as their sidecar.
   envoyImage: ""
 
-# What happens to a change that could detach a policy while no controller responds: Fail rejects it,
-# and Ignore admits it without a warning. Only namespaces on which policies depend are affected. See
-# docs/reference/detached-policies.md.
-protectionFailurePolicy: Fail
+# What happens to a change that could detach a policy while no controller responds: Ignore admits it
+# without a warning. Fail rejects it in the namespaces on which policies depend, which also stops
+# rollbacks and some database failovers there. See docs/reference/detached-policies.md.
+protectionFailurePolicy: Ignore
 
 cni:
   # Redirect pod traffic with the CNI plugin, so that pods do not need an init container with

@@ -124,6 +124,14 @@ impl CheckReport {
         Ok(())
     }
 
+    /// Returns the command with this start that a check advises. Fails if there is none.
+    pub fn command(&self, name: &str, start: &str) -> anyhow::Result<&str> {
+        let found = self.checks.iter().filter(|one| one.name == name);
+        let mut parts = found.flat_map(|one| one.detail.split('`'));
+        let command = parts.find(|part| part.starts_with(start));
+        command.with_context(|| format!("{name} does not advise `{start}`: {self:#?}"))
+    }
+
     /// Returns the names of the checks with this result.
     pub fn names_with(&self, result: &str) -> Vec<&str> {
         let found = self.checks.iter().filter(|one| one.result == result);

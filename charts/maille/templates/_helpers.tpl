@@ -140,8 +140,8 @@ capabilities:
   drop: [ALL]
 {{- end }}
 
-{{- /* The fields that all injection webhooks share. */ -}}
-{{- define "maille.injection" -}}
+{{- /* The fields that all webhooks for new pods share. */ -}}
+{{- define "maille.podCreation" -}}
 clientConfig:
   service:
     name: maille-webhook
@@ -155,8 +155,18 @@ rules:
     scope: Namespaced
 admissionReviewVersions: [v1]
 sideEffects: NoneOnDryRun
+{{- end }}
+
+{{- define "maille.injection" -}}
+{{ include "maille.podCreation" . }}
 timeoutSeconds: 5
 reinvocationPolicy: IfNeeded
+{{- end }}
+
+{{- /* The fields of a webhook that an edit can do without. A controller responds within 1.5 s. */ -}}
+{{- define "maille.advisory" -}}
+timeoutSeconds: 2
+failurePolicy: Ignore
 {{- end }}
 
 {{- /* Selects namespaces with injection enabled. The controllers keep a namespace's label in
@@ -223,28 +233,33 @@ clientConfig:
     path: /validate
 admissionReviewVersions: [v1]
 sideEffects: None
-timeoutSeconds: 5
 {{- end }}
 
-{{- /* The start of a webhook that only warns. It ends with the first match condition, which skips
-       the mesh's own writes and the deletions that follow from another. */ -}}
-{{- define "maille.protection" -}}
-clientConfig:
-  service:
-    name: maille-webhook
-    namespace: {{ .Release.Namespace }}
-    path: /protection
-admissionReviewVersions: [v1]
-sideEffects: None
-timeoutSeconds: 5
-failurePolicy: Ignore
-matchConditions:
-  - name: by-user
-    expression: >-
-      !request.userInfo.username.startsWith('system:serviceaccount:{{ .Release.Namespace }}:maille')
-      && !(request.userInfo.username in ['system:kube-controller-manager',
-      'system:serviceaccount:kube-system:namespace-controller',
-      'system:serviceaccount:kube-system:generic-garbage-collector'])
+{{- /* CEL: whether the request is anything but an update that keeps the spec. */ -}}
+{{- define "maille.specChanged" -}}
+request.operation != 'UPDATE' || object.?spec.orValue({}) != oldObject.?spec.orValue({})
+{{- end }}
+
+{{- /* CEL: whether an update changes the labels. */ -}}
+{{- define "maille.labelsChanged" -}}
+object.metadata.?labels.orValue({}) != oldObject.metadata.?labels.orValue({})
+{{- end }}
+
+{{- /* Unlike the injector's selectors, this includes the release namespace, which may have
+       Gateways and routes. */ -}}
+{{- define "maille.notExcluded" -}}
+{{- with .Values.injector.excludedNamespaces -}}
+namespaceSelector:
+  matchExpressions:
+    - key: kubernetes.io/metadata.name
+      operator: NotIn
+      values:
+        {{- toYaml . | nindent 8 }}
+{{- end }}
+{{- end }}
+
+{{- define "maille.excludedNames" -}}
+"{{ range .Values.injector.excludedNamespaces }}{{ . }} {{ end }}"
 {{- end }}
 
 {{- define "maille.excluded" -}}

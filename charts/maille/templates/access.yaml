@@ -222,6 +222,12 @@ rules:
     resources: [statefulsets]
     resourceNames: [maille-controller]
     verbs: [get]
+  # Let an updated controller replace the outdated ones that cannot start.
+  - apiGroups: [""]
+    resources: [pods]
+    resourceNames:
+      [maille-controller-0, maille-controller-1, maille-controller-2, maille-controller-3, maille-controller-4]
+    verbs: [get, delete]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -6,8 +6,9 @@ metadata:
   labels:
     {{- include "maille.labels" . | nindent 4 }}
   annotations:
-    # Tells `maille check` whether to expect an injector.
+    # Tells `maille check` whether to expect an injector, and where not to.
     maille.dev/injector: {{ .Values.injector.enabled | quote }}
+    maille.dev/excluded-namespaces: {{ include "maille.excludedNames" . }}
 data:
   controller.yaml: |
     {{- include "maille.configuration" . | nindent 4 }}

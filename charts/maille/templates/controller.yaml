@@ -167,17 +167,18 @@ spec:
             {{- include "maille.containerSecurity" . | nindent 12 }}
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
-          {{- if or .Values.env .Values.hostNetwork .Values.storage.existingClaim }}
           env:
             # The controller's name. With hostNetwork, the hostname differs from the pod's name.
             - name: POD_NAME
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            # Not in the ConfigMap, which the older controllers of a rolling update read too.
+            - name: MAILLE_EXCLUDED_NAMESPACES
+              value: {{ include "maille.excludedNames" . }}
             {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
-          {{- end }}
           volumeMounts:
             - name: configuration
               mountPath: /etc/maille
@@ -280,6 +281,8 @@ metadata:
     {{- include "maille.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
+  # A controller that is not ready must not block a drain.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       {{- include "maille.selector" . | nindent 6 }}

@@ -1,4 +1,4 @@
-# `helm test` runs `maille check` inside the cluster.
+# `helm test` runs `maille check` inside the cluster. The namespace keeps users' objects out of it.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -40,6 +40,7 @@ spec:
       image: {{ .Values.image.registry }}/maille-controller:{{ include "maille.tag" . }}
       imagePullPolicy: {{ .Values.image.pullPolicy }}
       command: [/usr/bin/maille, --admin=/etc/maille/admin, check, --retry-for=1m]
+      args: ["--namespace={{ .Release.Namespace }}"]
       securityContext:
         {{- include "maille.containerSecurity" . | nindent 8 }}
       resources:

@@ -88,8 +88,8 @@ webhooks:
   # A pod that requests a sidecar but cannot have one gets a warning. It is admitted even if no
   # controller responds.
   - name: namespace.refrain.maille.dev
-    {{- include "maille.injection" . | nindent 4 }}
-    failurePolicy: Ignore
+    {{- include "maille.podCreation" . | nindent 4 }}
+    {{- include "maille.advisory" . | nindent 4 }}
     {{- include "maille.marked" . | nindent 4 }}
     matchConditions:
       - name: wanted
@@ -100,8 +100,8 @@ webhooks:
         expression: >-
           {{- include "maille.impossible" . | nindent 10 }}
   - name: pod.refrain.maille.dev
-    {{- include "maille.injection" . | nindent 4 }}
-    failurePolicy: Ignore
+    {{- include "maille.podCreation" . | nindent 4 }}
+    {{- include "maille.advisory" . | nindent 4 }}
     {{- include "maille.unmarked" . | nindent 4 }}
     matchConditions:
       - name: wanted
@@ -149,21 +149,28 @@ metadata:
   annotations:
     # Stops AKS from modifying the selectors, which would fail the next Helm 4 or Argo CD upgrade.
     admissions.enforcer/disabled: "true"
+    # Tells the leader whether to fill `maille-guard`, which `kubectl apply` never deletes.
+    maille.dev/protection-failure-policy: {{ .Values.protectionFailurePolicy | default "Ignore" }}
 webhooks:
-  # Only Maille reads these kinds, so they must always pass its validation.
+  # Only Maille reads these kinds, so each spec must pass its validation. The API server evaluates
+  # the condition, so a rollback or the removal of a finalizer needs no controller.
   - name: kinds.validate.maille.dev
     {{- include "maille.validation" . | nindent 4 }}
+    timeoutSeconds: 5
     failurePolicy: Fail
     rules:
       - apiGroups: [maille.dev]
         apiVersions: ["*"]
         operations: [CREATE, UPDATE]
         resources: ["*"]
-  # Other controllers also use routes, so routes are admitted without validation if no controller
-  # responds.
-  - name: routes.validate.maille.dev
+    matchConditions:
+      - name: spec-changed
+        expression: {{ include "maille.specChanged" . }}
+  # These objects are admitted without validation if no controller responds.
+  - name: objects.validate.maille.dev
     {{- include "maille.validation" . | nindent 4 }}
-    failurePolicy: Ignore
+    {{- include "maille.advisory" . | nindent 4 }}
+    {{- include "maille.notExcluded" . | nindent 4 }}
     rules:
       # The versions that the controller reads. The API server converts other versions to one of
       # these, if the cluster serves it.
@@ -171,39 +178,60 @@ webhooks:
         apiVersions: [v1, v1beta1, v1alpha3, v1alpha2]
         operations: [CREATE, UPDATE]
         resources: [httproutes, grpcroutes, tlsroutes, tcproutes]
-  # Only warns, about settings of Linkerd or Istio that Maille's clients ignore.
-  - name: services.validate.maille.dev
-    {{- include "maille.validation" . | nindent 4 }}
-    failurePolicy: Ignore
-    rules:
       - apiGroups: [""]
         apiVersions: [v1]
         operations: [CREATE, UPDATE]
-        resources: [services]
-    matchConditions:
-      - name: concerned
-        expression: >-
-          (has(object.metadata.labels) && object.metadata.labels.exists(name, name.contains('.linkerd.io/') || name.contains('istio.io/')))
-          || (has(object.metadata.annotations) && object.metadata.annotations.exists(name, name.contains('.linkerd.io/') || name.contains('istio.io/')))
-  {{- if and .Values.gateways.enabled .Values.gateways.ingresses }}
-  # Only warns, about an Ingress that Maille refuses or serves differently from ingress-nginx.
-  - name: ingresses.validate.maille.dev
-    {{- include "maille.validation" . | nindent 4 }}
-    failurePolicy: Ignore
-    rules:
+        resources:
+          - services
+          {{- if .Values.injector.enabled }}
+          - namespaces
+          {{- end }}
+      # The labels of these kinds have an effect.
+      - apiGroups: [maille.dev]
+        apiVersions: ["*"]
+        operations: [UPDATE]
+        resources: [meshsettings, workloads]
+      {{- if and .Values.gateways.enabled .Values.gateways.ingresses }}
       - apiGroups: [networking.k8s.io]
         apiVersions: [v1]
         operations: [CREATE, UPDATE]
         resources: [ingresses]
-  {{- end }}
-  # These only warn, about a change that takes a policy's target away.
-  - name: objects.protection.maille.dev
-    {{- include "maille.protection" . | nindent 4 }}
+      {{- end }}
+    matchConditions:
       - name: changed
         expression: >-
-          request.operation != 'UPDATE'
-          || object.?spec.orValue({}) != oldObject.?spec.orValue({})
-          || object.metadata.?labels.orValue({}) != oldObject.metadata.?labels.orValue({})
+          {{ include "maille.specChanged" . }}
+          || {{ include "maille.labelsChanged" . }}
+          || object.metadata.?annotations.orValue({}) != oldObject.metadata.?annotations.orValue({})
+      - name: not-validated-above
+        expression: >-
+          request.kind.group != 'maille.dev' || !({{ include "maille.specChanged" . }})
+      - name: service-has-settings-of-another-mesh
+        expression: >-
+          request.kind.kind != 'Service'
+          || (has(object.metadata.labels) && object.metadata.labels.exists(name, name.contains('.linkerd.io/') || name.contains('istio.io/')))
+          || (has(object.metadata.annotations) && object.metadata.annotations.exists(name, name.contains('.linkerd.io/') || name.contains('istio.io/')))
+      - name: namespace-has-sidecar-settings
+        expression: >-
+          request.kind.kind != 'Namespace'
+          || (has(object.metadata.labels) && 'maille.dev/inject' in object.metadata.labels)
+          || (has(object.metadata.labels) && 'maille.dev/sidecar' in object.metadata.labels)
+          || (has(object.metadata.annotations) && object.metadata.annotations.exists(name, name.contains('maille.dev/')))
+          {{- if .Values.injector.linkerdCompat }}
+          || (has(object.metadata.labels) && 'linkerd.io/inject' in object.metadata.labels)
+          || (has(object.metadata.annotations) && object.metadata.annotations.exists(name, name.contains('linkerd.io/')))
+          {{- end }}
+  # Only warns, about a change that takes a policy's target away. The guard finds it by its name.
+  - name: objects.protection.maille.dev
+    clientConfig:
+      service:
+        name: maille-webhook
+        namespace: {{ .Release.Namespace }}
+        path: /protection
+    admissionReviewVersions: [v1]
+    sideEffects: None
+    {{- include "maille.advisory" . | nindent 4 }}
+    {{- include "maille.notExcluded" . | nindent 4 }}
     rules:
       - apiGroups: [maille.dev]
         apiVersions: ["*"]
@@ -218,32 +246,23 @@ webhooks:
         apiVersions: ["*"]
         operations: [DELETE]
         resources: [serviceexports]
-  - name: services.protection.maille.dev
-    {{- include "maille.protection" . | nindent 4 }}
-      - name: changed
-        expression: >-
-          request.operation == 'DELETE'
-          || object.spec.?selector.orValue({}) != oldObject.spec.?selector.orValue({})
-          || object.spec.?ports.orValue([]) != oldObject.spec.?ports.orValue([])
-          || object.spec.?type.orValue('') != oldObject.spec.?type.orValue('')
-    rules:
-      - apiGroups: [""]
-        apiVersions: [v1]
-        operations: [UPDATE, DELETE]
-        resources: [services]
-    namespaceSelector:
-      matchExpressions:
-        {{- include "maille.excluded" . | nindent 8 }}
-  - name: slices.protection.maille.dev
-    {{- include "maille.protection" . | nindent 4 }}
-    rules:
       - apiGroups: [discovery.k8s.io]
         apiVersions: [v1]
         operations: [CREATE, UPDATE, DELETE]
         resources: [endpointslices]
-    namespaceSelector:
-      matchExpressions:
-        {{- include "maille.excluded" . | nindent 8 }}
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [UPDATE, DELETE]
+        resources: [services]
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [UPDATE]
+        resources: [pods, namespaces]
+      - apiGroups: [apps]
+        apiVersions: [v1]
+        operations: [UPDATE]
+        resources: [deployments, statefulsets, daemonsets]
+    # Skips the EndpointSlices that Kubernetes maintains.
     objectSelector:
       matchExpressions:
         - key: endpointslice.kubernetes.io/managed-by
@@ -252,62 +271,38 @@ webhooks:
         - key: kubernetes.io/service-name
           operator: NotIn
           values: [kubernetes]
-  - name: labels.protection.maille.dev
-    {{- include "maille.protection" . | nindent 4 }}
-      - name: meshed
-        expression: >-
-          request.kind.kind == 'Namespace'
-          || oldObject.metadata.?annotations[?'maille.dev/injected'].hasValue()
-      - name: changed
-        expression: object.metadata.?labels.orValue({}) != oldObject.metadata.?labels.orValue({})
-    rules:
-      - apiGroups: [""]
-        apiVersions: [v1]
-        operations: [UPDATE]
-        resources: [pods, namespaces]
-    namespaceSelector:
-      matchExpressions:
-        {{- include "maille.excluded" . | nindent 8 }}
-  - name: templates.protection.maille.dev
-    {{- include "maille.protection" . | nindent 4 }}
-      - name: changed
-        expression: >-
-          object.spec.template.?metadata.?labels.orValue({})
-          != oldObject.spec.template.?metadata.?labels.orValue({})
-    rules:
-      - apiGroups: [apps]
-        apiVersions: [v1]
-        operations: [UPDATE]
-        resources: [deployments, statefulsets, daemonsets]
-    namespaceSelector:
-      matchExpressions:
-        {{- include "maille.excluded" . | nindent 8 }}
-  {{- if .Values.injector.enabled }}
-  # Validates a namespace's sidecar settings. If no controller responds, invalid settings are
-  # admitted, and the namespace's pods are rejected later.
-  - name: namespaces.validate.maille.dev
-    {{- include "maille.validation" . | nindent 4 }}
-    failurePolicy: Ignore
-    rules:
-      - apiGroups: [""]
-        apiVersions: [v1]
-        operations: [CREATE, UPDATE]
-        resources: [namespaces]
     matchConditions:
-      - name: concerned
+      # Skips the mesh's own writes, and the deletions that follow from another.
+      - name: by-user
         expression: >-
-          (has(object.metadata.labels) && 'maille.dev/inject' in object.metadata.labels)
-          || (has(object.metadata.labels) && 'maille.dev/sidecar' in object.metadata.labels)
-          || (has(object.metadata.annotations) && object.metadata.annotations.exists(name, name.contains('maille.dev/')))
-          {{- if .Values.injector.linkerdCompat }}
-          || (has(object.metadata.labels) && 'linkerd.io/inject' in object.metadata.labels)
-          || (has(object.metadata.annotations) && object.metadata.annotations.exists(name, name.contains('linkerd.io/')))
-          {{- end }}
-  {{- end }}
-{{- if eq (.Values.protectionFailurePolicy | default "Fail") "Fail" }}
+          !request.userInfo.username.startsWith('system:serviceaccount:{{ .Release.Namespace }}:maille')
+          && !(request.userInfo.username in ['system:kube-controller-manager',
+          'system:serviceaccount:kube-system:namespace-controller',
+          'system:serviceaccount:kube-system:generic-garbage-collector'])
+      # The guard must never block the repair of the controllers.
+      - name: not-the-control-plane
+        expression: >-
+          request.?namespace.orValue('') != '{{ .Release.Namespace }}'
+          || !(request.kind.group in ['', 'apps', 'discovery.k8s.io'])
+      - name: changed
+        expression: >-
+          request.operation != 'UPDATE' || request.kind.kind == 'EndpointSlice' ? true
+          : request.kind.kind == 'Pod' ?
+            oldObject.metadata.?annotations[?'maille.dev/injected'].hasValue()
+            && {{ include "maille.labelsChanged" . }}
+          : request.kind.kind == 'Service' ?
+            object.spec.?selector.orValue({}) != oldObject.spec.?selector.orValue({})
+            || object.spec.?ports.orValue([]) != oldObject.spec.?ports.orValue([])
+            || object.spec.?type.orValue('') != oldObject.spec.?type.orValue('')
+          : request.kind.group == 'apps' ?
+            object.spec.template.?metadata.?labels.orValue({})
+            != oldObject.spec.template.?metadata.?labels.orValue({})
+          : {{ include "maille.specChanged" . }}
+            || {{ include "maille.labelsChanged" . }}
+{{- if eq (.Values.protectionFailurePolicy | default "Ignore") "Fail" }}
 ---
-# The leader copies the protection webhooks here, for the namespaces on which policies depend. These
-# copies reject a change while no controller responds.
+# The leader copies the protection webhook here, for the namespaces on which policies depend. The
+# copy rejects a change while no controller responds.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingWebhookConfiguration
 metadata:

@@ -475,3 +475,29 @@ fn policy_kinds_are_read_from_the_crds() {
     );
     assert!(!kinds.contains(&"Workload"), "{kinds:?}");
 }
+
+#[test]
+fn only_injection_and_mailles_kinds_fail_closed_and_advice_waits_two_seconds() {
+    let manifests = render(&json!({"gateways": {"enabled": true, "ingresses": true}})).unwrap();
+    let mut found = Vec::new();
+    for manifest in &manifests {
+        for webhook in manifest.object["webhooks"].as_array().into_iter().flatten() {
+            found.push((
+                webhook["name"].as_str().unwrap(),
+                webhook["failurePolicy"].as_str().unwrap(),
+                webhook["timeoutSeconds"].as_u64().unwrap(),
+            ));
+        }
+    }
+    let expected = [
+        ("namespace.inject.maille.dev", "Fail", 5),
+        ("pod.inject.maille.dev", "Fail", 5),
+        ("namespace.refrain.maille.dev", "Ignore", 2),
+        ("pod.refrain.maille.dev", "Ignore", 2),
+        ("update.inject.maille.dev", "Ignore", 5),
+        ("kinds.validate.maille.dev", "Fail", 5),
+        ("objects.validate.maille.dev", "Ignore", 2),
+        ("objects.protection.maille.dev", "Ignore", 2),
+    ];
+    assert_eq!(found, expected);
+}

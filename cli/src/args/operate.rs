@@ -24,8 +24,8 @@ pub struct Check {
     /// for blocked mesh traffic and metrics scrapes.
     #[arg(long)]
     pub proxy: bool,
-    /// Check only the Services and pods in this namespace. With --pre, test whether it admits
-    /// sidecars.
+    /// Check the control plane, and only the objects and proxies of this namespace. With --pre,
+    /// test whether it admits sidecars.
     #[arg(short, long, value_name = "NAME")]
     pub namespace: Option<String>,
     /// How long controllers on Kubernetes may take to become ready, counted from their last

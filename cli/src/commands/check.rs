@@ -12,6 +12,7 @@ mod gateway_api;
 mod gke_health;
 mod imports;
 mod ingresses;
+mod leftovers;
 mod mesh;
 mod network;
 mod other_meshes;
@@ -80,6 +81,13 @@ async fn findings(
     let kubernetes = Kubernetes::open(options).await?;
     // If this request fails, all others would too.
     with_progress("the API server", kubernetes.version()).await?;
+    // This only warns, because a namespace for hosts need not exist in Kubernetes.
+    if let Some(only) = only.filter(|_| !args.proxy)
+        && let Ok(namespaces) = kubernetes.list("/api/v1/namespaces").await
+        && let Some(problem) = pods::namespace_error(only, &namespaces)
+    {
+        eprint(&format!("warning: {problem}"));
+    }
     let namespace = &options.control_plane_namespace;
     let mut checks = wait_for_controllers(&kubernetes, namespace, args.wait).await;
     for id in [CheckId::WebhooksRegistered, CheckId::WebhooksCalled] {
@@ -110,14 +118,16 @@ async fn findings(
     match &cluster {
         Ok(cluster) => {
             checks.extend(poll_mesh(cluster, only, timeout).await);
-            let trust = control_plane::check_roots(&kubernetes, namespace, cluster).await;
+            let trust = control_plane::check_roots(&kubernetes, namespace, cluster, only).await;
             checks.push(Finding::from_result(CheckId::RootsSpread, trust));
-            let plaintext = plaintext::finding(&kubernetes, cluster).await;
+            let plaintext = plaintext::finding(&kubernetes, cluster, only).await;
             checks.push(Finding::from_result(CheckId::PlaintextAllowed, plaintext));
             checks.extend(balancing::findings(&kubernetes, cluster, namespace, only).await);
             checks.extend(other_meshes::finding(&kubernetes, cluster, only).await);
             checks.extend(refusals::findings(&kubernetes, cluster, only, timeout).await);
-            let imports = imports::finding(&kubernetes, cluster).await.transpose();
+            let imports = imports::finding(&kubernetes, cluster, only)
+                .await
+                .transpose();
             checks.extend(
                 imports.map(|it| Finding::from_result(CheckId::ImportsPublished, it).or_warning()),
             );
@@ -169,7 +179,9 @@ async fn wait_for_controllers(
             let detail = format!(
                 "StatefulSet maille-controller not found in namespace {namespace}; install it with `maille install | kubectl apply -f -`, or select another namespace with --control-plane-namespace"
             );
-            return vec![Finding::failed(CheckId::ControllersRun, detail)];
+            let mut checks = vec![Finding::failed(CheckId::ControllersRun, detail)];
+            checks.extend(leftovers::finding(kubernetes, CheckId::WebhooksRegistered).await);
+            return checks;
         };
         let Installation {
             checks,

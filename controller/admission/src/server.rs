@@ -3,11 +3,12 @@
 mod daemon_pod;
 pub(super) mod detachments;
 mod protection;
+pub(super) mod validation;
 
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use xds_api::enrolment::STEP_LABEL;
 use xds_api::network_policy::{CutOff, CutOffCause};
 use xds_api::node::PROTECTION_LEVEL;
@@ -30,6 +31,7 @@ use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_stream::StreamExt;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
@@ -38,7 +40,7 @@ use super::annotations::REDIRECTED_PORTS;
 use super::inject::{InjectOutcome, InjectionContext, Injector};
 use super::limits::{BODY_TIMEOUT, HttpError, RequestLimiter};
 use super::review::{AdmissionRequest, AdmissionResponse};
-use super::settings::{SettingError, predates_uid_range};
+use super::settings::predates_uid_range;
 use super::skip::SkipReason;
 use super::update::keep_injected;
 use controller_core::security::tls;
@@ -49,7 +51,7 @@ use controller_core::util::supervise::Stage;
 use controller_core::util::telemetry::Metrics;
 use controller_k8s::{
     self as k8s, AccessReviewer, AckSource, Client, EventPublisher, InjectionEventKind,
-    NamespaceCache, NetworkPolicies, NodeApi, ResourcePolicies, ResourcePolicy, ValidationResult,
+    NamespaceCache, NetworkPolicies, NodeApi, ResourcePolicies, ResourcePolicy,
 };
 use controller_model::kinds::mesh_settings::VipRange;
 use controller_model::{Mesh, State};
@@ -67,6 +69,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a connection stays open after shutdown starts. The API server rejects a pod whose
 /// request races with the close.
 const DRAIN_DELAY: Duration = Duration::from_secs(1);
+
+/// The time for the warnings of one request. The API server waits two seconds for them.
+const ADVICE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The outcome of an injection request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -126,6 +131,8 @@ pub struct AdmissionServer {
     mesh: MeshView,
     metrics: AdmissionMetrics,
     limiter: RequestLimiter,
+    /// For the requests that wait for advice, so that they cannot use up the capacity for pods.
+    advice_limiter: RequestLimiter,
 }
 
 impl AdmissionServer {
@@ -151,6 +158,7 @@ impl AdmissionServer {
             mesh,
             metrics,
             limiter: RequestLimiter::new(),
+            advice_limiter: RequestLimiter::new(),
         }
     }
 
@@ -194,7 +202,12 @@ impl AdmissionServer {
             return Err((StatusCode::METHOD_NOT_ALLOWED, text));
         }
         let path = request.uri().path().to_owned();
-        let (review, _permit) = self.limiter.read(request.into_body()).await?;
+        let limiter = match path.as_str() {
+            "/validate" | "/protection" => &self.advice_limiter,
+            _ => &self.limiter,
+        };
+        let (review, _permit) = limiter.read(request.into_body()).await?;
+        let deadline = started + ADVICE_TIMEOUT;
         match path.as_str() {
             "/inject" => {
                 let reply = self.inject(&review).await;
@@ -207,47 +220,14 @@ impl AdmissionServer {
                 Ok(review.allow().with_patch(&patch))
             }
             "/node-daemon" => daemon_pod::admit(&review, &self.nodes).await,
-            "/validate" => Ok(self.validate(&review).await),
+            "/validate" => Ok(self.validate(&review, deadline).await),
             "/guard" => Ok(review.allow()),
             "/protection" => {
                 let state = self.mesh.state.borrow().clone();
-                let warnings = protection::warnings(&review, state, &self.rbac).await;
+                let warnings = protection::warnings(&review, state, &self.rbac, deadline).await;
                 Ok(review.allow().warn(warnings))
             }
             _ => Err((StatusCode::NOT_FOUND, format!("unknown path {path}"))),
-        }
-    }
-
-    /// Validates an object. One that is deleted or terminating is always allowed.
-    async fn validate(&self, review: &AdmissionRequest) -> AdmissionResponse {
-        let object = &review.object;
-        if object.is_null() || !object["metadata"]["deletionTimestamp"].is_null() {
-            return review.allow();
-        }
-        let validation = match object["kind"].as_str() {
-            Some("Namespace") => validate_namespace(&self.injector, &review.old_object, object),
-            Some("Ingress") => {
-                let state = self.mesh.state.borrow().clone();
-                ValidationResult {
-                    warnings: self.ingresses.warnings(object, state).await,
-                    ..ValidationResult::default()
-                }
-            }
-            _ => {
-                let state = self.mesh.state.borrow().clone();
-                let mut result = k8s::validate(object, &state);
-                let proxies = &*self.mesh.proxies;
-                result.add_enforcement_warnings(&state, proxies).await;
-                result
-            }
-        };
-        let ValidationResult {
-            errors, warnings, ..
-        } = validation;
-        if errors.is_empty() {
-            review.allow().warn(warnings)
-        } else {
-            review.deny(errors.join("; ")).warn(warnings)
         }
     }
 
@@ -360,28 +340,6 @@ async fn serve_connection<F: Future<Output = Response<Full<Bytes>>>>(
     };
     if let Err(failure) = served {
         debug!(%failure, "webhook connection failed");
-    }
-}
-
-/// Denies new errors in a namespace's injection settings. Existing errors only cause warnings,
-/// because the update may be unrelated.
-pub(super) fn validate_namespace(
-    injector: &Injector,
-    before: &Value,
-    after: &Value,
-) -> ValidationResult {
-    let existing = injector.validate_namespace(&before["metadata"]);
-    let problems = injector.validate_namespace(&after["metadata"]);
-    let (old, new): (Vec<_>, Vec<_>) = problems
-        .into_iter()
-        .partition(|problem| existing.contains(problem));
-    let texts = |problems: Vec<SettingError>| problems.iter().map(ToString::to_string).collect();
-    let mut warnings: Vec<String> = texts(old);
-    warnings.extend(injector.other_mesh_warnings(&Value::Null, &after["metadata"]));
-    ValidationResult {
-        errors: texts(new),
-        warnings,
-        ..ValidationResult::default()
     }
 }
 

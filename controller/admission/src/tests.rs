@@ -752,7 +752,7 @@ fn settings_of_other_meshes_cause_warnings_without_compatibility_mode() {
 
     let ambient = json!({"labels": {"istio.io/dataplane-mode": "ambient"}});
     let namespace = json!({"metadata": ambient});
-    let result = super::server::validate_namespace(&injector, &Value::Null, &namespace);
+    let result = super::server::validation::validate_namespace(&injector, &Value::Null, &namespace);
     assert!(result.errors.is_empty() && result.warnings[0].contains("ztunnel"));
     // A pod's own value replaces its namespace's.
     let own = json!({"labels": {"istio.io/dataplane-mode": "none"}});
@@ -875,7 +875,7 @@ fn namespace_update_is_denied_only_for_new_errors() {
         json!({"kind": "Namespace", "metadata": metadata})
     };
     let check = |before: &Value, after: &Value, errors: &[&str], warnings: &[&str]| {
-        let validation = server::validate_namespace(&injector(|_| ()), before, after);
+        let validation = server::validation::validate_namespace(&injector(|_| ()), before, after);
         let all_start_with = |texts: &[String], prefixes: &[&str]| {
             let mut pairs = texts.iter().zip(prefixes);
             texts.len() == prefixes.len() && pairs.all(|(text, start)| text.starts_with(start))

@@ -101,6 +101,9 @@ pub struct Config {
 pub struct KubernetesConfig {
     /// The kubeconfig file. `None` uses the service account of this controller's pod.
     pub kubeconfig: Option<PathBuf>,
+    /// The namespaces whose routes may be meant for another mesh. They come from the environment.
+    #[serde(skip)]
+    pub excluded_namespaces: Vec<String>,
     /// The settings of ingress gateways, if they are enabled. `injection` is then set too.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gateways: Option<GatewaysConfig>,

@@ -7,3 +7,4 @@ pub mod telemetry;
 pub mod rate_limit;
 pub mod quota;
 pub mod health;
+pub mod analysis;

@@ -5,6 +5,7 @@
 //! - `translate` (pure) converts Kubernetes objects into the mesh's model.
 //! - `sync` runs the sync loop, on the leader only.
 //! - `status` computes and writes the status of custom resources.
+//! - `excluded` decides which routes of an excluded namespace the mesh reports on.
 //! - `gateways` provisions the Deployments and Services of ingress gateways.
 //! - `ingresses` serves `Ingress` objects, by committing their translation.
 //! - `auth` does token review (TokenReview) and access review (SubjectAccessReview).
@@ -20,6 +21,7 @@
 mod auth;
 mod cert_manager;
 mod client;
+mod excluded;
 mod gateways;
 mod ingresses;
 mod injection_events;
@@ -42,6 +44,7 @@ pub use client::network_policies::NetworkPolicies;
 pub use client::resource_policy::ResourceList;
 pub use client::resource_policy::{ResourcePolicies, ResourcePolicy};
 pub use client::{K8sClientError, connect};
+pub use excluded::ExcludedNamespaces;
 pub use gateways::{GatewayPods, GatewaySupport};
 pub use ingresses::IngressReviewer;
 pub use injection_events::{EventPublisher, InjectionEventKind};
@@ -52,7 +55,8 @@ pub use prediction::{predict, predict_batch};
 pub use reconcile::cluster_secret::{ClusterSecret, ClusterSecretError};
 pub use reconcile::replicas::{ControllerStatefulSet, DesiredReplicas};
 pub use reconcile::secrets::{EnsureSecretsError, ensure_secrets};
+pub use reconcile::update_repair::start_update_repair;
 pub use reconcile::{ROOTS_CONFIG_MAP, start_import_reconciler, start_reconcilers};
 pub use status::writer::AckSource;
 pub use sync::{K8sSyncMetrics, K8sSyncer};
-pub use validate::{ValidationResult, validate};
+pub use validate::{AdviceSubject, ValidationResult, validate};

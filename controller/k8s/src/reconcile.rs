@@ -7,6 +7,7 @@ mod csr_signer;
 mod cni_repair;
 mod backoff;
 pub(super) mod replicas;
+pub(super) mod update_repair;
 mod roots;
 pub(super) mod secrets;
 pub(super) mod cluster_secret;

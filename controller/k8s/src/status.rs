@@ -15,6 +15,7 @@ use kube::api::ObjectMeta;
 use serde_json::{Value, json};
 use xds_api::maille::v1::Proxy;
 
+use crate::excluded::ExcludedNamespaces;
 use crate::sync::resource_index::{ParseOutcome, ResourceEntry, managed_elsewhere, messages};
 use crate::translate::reference_grant::GATEWAY_API;
 use crate::translate::routes::{self, CONTROLLER_NAME};
@@ -50,6 +51,8 @@ pub(super) struct StatusContext<'a> {
     /// The kinds of client in the mesh that may not support a feature.
     pub(super) audience: Audience<'a>,
     gateways: GatewayContext<'a>,
+    /// The namespaces whose routes get no status for their Service parents.
+    excluded: ExcludedNamespaces,
 }
 
 /// Returns an object's desired `status`, or `None` if it is up to date or not known yet.
@@ -110,7 +113,10 @@ fn route_status(
     entry: &ResourceEntry,
     context: &StatusContext<'_>,
 ) -> Option<Value> {
-    let by_parent = parent_conditions(key, entry, context)?;
+    let mut by_parent = parent_conditions(key, entry, context)?;
+    if context.excluded.contains(&key.name.namespace) {
+        by_parent.retain(|(parent, _)| parent["kind"] != Kind::Service.name());
+    }
     let (ours, others) = routes::partition_parent_statuses(&entry.data);
     let desired = by_parent.into_iter().map(|(parent, conditions)| {
         let controller = if routes::is_gateway_parent(parent) {

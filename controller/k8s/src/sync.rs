@@ -23,6 +23,7 @@ use kube::Client;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
+use super::excluded::ExcludedNamespaces;
 use super::gateways::GatewaySupport;
 use super::gateways::deployed::DeployedGateways;
 use super::gateways::provisioner::Provisioner;
@@ -52,6 +53,7 @@ pub struct K8sSyncer {
     gateways: Option<GatewaySupport>,
     /// The `linkerd_domain` of meshed pods.
     linkerd_domain: Option<String>,
+    excluded: ExcludedNamespaces,
 }
 
 impl std::fmt::Debug for K8sSyncer {
@@ -79,6 +81,7 @@ impl K8sSyncer {
             metrics,
             gateways: None,
             linkerd_domain: None,
+            excluded: ExcludedNamespaces::default(),
         }
     }
 
@@ -93,6 +96,12 @@ impl K8sSyncer {
     pub fn with_linkerd_domain(mut self, domain: Option<&str>) -> Self {
         self.linkerd_domain = domain.map(str::to_owned);
         self
+    }
+
+    /// Writes no statuses to the Service routes of these namespaces.
+    #[must_use]
+    pub fn with_excluded(self, excluded: ExcludedNamespaces) -> Self {
+        Self { excluded, ..self }
     }
 
     /// Runs until the stage stops.
@@ -147,6 +156,7 @@ impl K8sSyncer {
                 states: self.log.state(),
                 deployed: deployed.subscribe(),
                 limited: limited.subscribe(),
+                excluded: self.excluded.clone(),
             };
             let ingresses = IngressSync {
                 client: self.client.clone(),

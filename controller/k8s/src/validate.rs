@@ -5,6 +5,8 @@
 //! is rejected only if all its parents are Services and it is unusable as a whole; otherwise it
 //! gets warnings.
 
+mod advice;
+
 use kube::api::DynamicObject;
 use serde::Deserialize;
 use serde_json::Value;
@@ -12,12 +14,10 @@ use xds_api::node::PROTECTION_LEVEL;
 use xds_api::other_meshes::ignored_settings_of_kind;
 
 use crate::client::versions;
-use crate::status::writer::AckSource;
 use crate::sync::resource_index::{self, messages};
 use crate::translate::reference_grant::ReferenceGrants;
 use crate::translate::routes::{self, RouteOptions, RouteOutcome};
-use controller_capabilities::{self as capabilities, LimitedProxies, OVERLOAD_WARNING};
-use controller_core::identity::now;
+pub use advice::AdviceSubject;
 use controller_model::kinds::fields::metadata::Metadata;
 use controller_model::limits::MAX_OBJECT_BYTES;
 use controller_model::manifest::value;
@@ -31,8 +31,8 @@ pub struct ValidationResult {
     pub errors: Vec<String>,
     /// Warnings shown to the user.
     pub warnings: Vec<String>,
-    /// The accepted object, if some proxies may be unable to enforce it.
-    pub to_enforce: Option<AnyObject>,
+    /// The accepted object, for the warnings that need an analysis of the mesh.
+    pub subject: Option<AdviceSubject>,
 }
 
 /// Validates the object of an `AdmissionReview`. Kinds that do not belong to the mesh always pass.
@@ -77,34 +77,29 @@ fn validate_resource(object: &Value, state: &State) -> ValidationResult {
             };
             routes::parse(kind, &metadata, spec, &ReferenceGrants::default(), options)
         };
-        let bypasses = match parse(true) {
-            RouteOutcome::Accepted(route) => capabilities::bypass_warnings(state.mesh(), &route),
-            _ => Vec::new(),
-        };
+        if let RouteOutcome::Accepted(route) = parse(true) {
+            result.subject.get_or_insert_default().with_gateways = Some(route);
+        }
         // Whether a Gateway accepts the route is reported only in its status.
         match parse(false) {
-            RouteOutcome::Foreign => {
-                result.add_warnings(bypasses);
-                return result;
-            }
+            RouteOutcome::Foreign => return result,
             RouteOutcome::AwaitingGrants => {}
             RouteOutcome::Accepted(object) => {
                 result.warnings = routes::rejections(&object);
                 result.add_warnings(rules_without_backends(spec));
-                result.add_support_warnings(state, &object);
+                result.accept(state, object);
             }
             RouteOutcome::Rejected(problems) if has_only_service_parents(spec) => {
                 result.errors = messages(&problems);
             }
             RouteOutcome::Rejected(problems) => result.warnings = messages(&problems),
         }
-        result.add_warnings(bypasses);
     } else {
         let parsed = value::read(kind, &metadata, spec);
         result.errors = messages(&parsed.problems);
         result.warnings = messages(&parsed.warnings);
-        for item in &parsed.objects {
-            result.add_support_warnings(state, &item.object);
+        for item in parsed.objects {
+            result.accept(state, item.object);
         }
     }
     let metadata = Metadata {
@@ -121,53 +116,25 @@ fn validate_resource(object: &Value, state: &State) -> ValidationResult {
 }
 
 impl ValidationResult {
-    /// Adds warnings for features that some clients do not support or that need a higher feature
-    /// level.
-    fn add_support_warnings(&mut self, state: &State, object: &AnyObject) {
+    /// Records a valid object, and warns if it needs a higher feature level.
+    fn accept(&mut self, state: &State, object: AnyObject) {
         let (kind, json) = (object.kind(), object.to_json());
-        let mut found = capabilities::warnings(state.mesh(), object);
-        found.extend(capabilities::weakened_settings(state.mesh(), object));
-        found.extend(capabilities::new_exports(state.mesh(), object));
-        found.extend(capabilities::unaccepted_bundle(state, object, now()));
-        if !kind.is_route() {
-            found.extend(capabilities::bypass_warnings(state.mesh(), object));
-            let meshes = [state.mesh(), &state.mesh().with_object(object.clone())];
-            found.extend(capabilities::newly_closed_exports(meshes, object));
-            found.extend(capabilities::resumed_roots(meshes, object));
-        }
-        let finalized = state
-            .is_finalized_by_object(kind, &json)
-            .then(|| state.finalized());
-        let mesh = finalized.as_ref().unwrap_or(state).mesh();
-        found.extend(capabilities::displacement_warnings(mesh, object));
         if !kind.is_gateway_kind() && state.is_finalized_by_object(kind, &json) {
-            found.push(("spec".to_owned(), FINALIZATION_WARNING.to_owned()));
+            self.warnings.push(format!("spec: {FINALIZATION_WARNING}"));
         } else {
-            found.extend(state.too_new(kind, &json));
+            self.warnings
+                .extend(state.too_new(kind, &json).map(with_path));
         }
-        self.add_warnings(found);
-        self.to_enforce = capabilities::can_have_gaps(object).then(|| object.clone());
-    }
-
-    /// Adds a warning for each kind of connected proxy that cannot enforce the object.
-    pub async fn add_enforcement_warnings(&mut self, state: &State, source: &dyn AckSource) {
-        let Some(object) = self.to_enforce.take() else {
-            return;
-        };
-        let proxies = LimitedProxies::new(&source.limited_proxies().await);
-        let is_finalizing = state.is_finalized_by_object(object.kind(), &object.to_json());
-        let finalized = is_finalizing.then(|| state.finalized());
-        let mesh = finalized.as_ref().unwrap_or(state).mesh();
-        self.add_warnings(proxies.warnings(&mesh.with_object(object.clone()), &object));
-        if source.may_reject_proxies().await {
-            self.warnings.push(OVERLOAD_WARNING.to_owned());
-        }
+        self.subject.get_or_insert_default().object = Some(object);
     }
 
     fn add_warnings(&mut self, found: Vec<(String, String)>) {
-        let texts = found.iter().map(|(path, text)| format!("{path}: {text}"));
-        self.warnings.extend(texts);
+        self.warnings.extend(found.into_iter().map(with_path));
     }
+}
+
+fn with_path((path, text): (String, String)) -> String {
+    format!("{path}: {text}")
 }
 
 /// Finds the rules that have nowhere to send traffic. Linkerd sends it to the route's parent.
@@ -197,6 +164,15 @@ mod tests {
     use super::*;
     use controller_model::testing::{TestLog, instance, service};
     use controller_model::{Command, Instance, MeshMode, Observe};
+
+    /// Validates an object, and adds the advice that needs no proxies.
+    fn validate(object: &Value, state: &State) -> ValidationResult {
+        let mut result = super::validate(object, state);
+        if let Some(subject) = result.subject.take() {
+            result.add_warnings(subject.mesh_warnings(state));
+        }
+        result
+    }
 
     /// Returns a log with one Kubernetes namespace.
     fn log_with_namespace() -> TestLog {

@@ -9,13 +9,13 @@ use xds_api::node::ENFORCEMENT_HEADER;
 use xds_api::port_set::PortSet;
 
 use super::objects::documents::WritePlan;
+use super::usage::RecentCalls;
 use super::{Principal, finalization, view};
-use crate::fleet::ClientsBackend;
 use controller_capabilities::{
-    Bypass, BypassFinder, LimitedProxies, OVERLOAD_WARNING, can_have_gaps, may_have_gaps,
-    unaccepted_bundle,
+    Bypass, BypassFinder, LimitedProxies, can_have_gaps, may_have_gaps, unaccepted_bundle,
 };
 use controller_core::identity::now;
+use controller_k8s::ExcludedNamespaces;
 use controller_model::kinds::mesh_settings::DefaultAuthorization;
 use controller_model::{
     AnyObject, Instance, Kind, Mesh, MeshMode, Name, ObjectKey, Rollout, State,
@@ -33,55 +33,62 @@ pub(super) fn checked_response<T>(message: T) -> Response<T> {
     response
 }
 
-/// Lists the gaps in the proxies, and the faults of the objects, that the principal may view.
+/// Lists the gaps in the proxies, and the faults of the objects, of the visible namespaces. A
+/// message names an object of another namespace only if `viewer` may view it.
 pub(super) fn list(
     state: &State,
     streams: api::ProxiesResponse,
-    principal: &Principal,
+    excluded: &ExcludedNamespaces,
+    calls: &RecentCalls,
+    viewer: &Principal,
+    is_visible: &dyn Fn(&str) -> bool,
 ) -> api::EnforcementGapsResponse {
     let mesh = state.mesh();
     let proxies = LimitedProxies::new(&streams.proxies);
-    let visible = proxies.filter(|workload| principal.can_view(&workload.namespace));
+    let visible = proxies.filter(|workload| is_visible(&workload.namespace));
     let is_staged = |workload: &Name| mesh.rollout().is_some_and(|it| it.includes(workload));
     let mut gaps = find_gaps(
         mesh,
         &visible.filter(|workload| !is_staged(workload)),
-        principal,
+        viewer,
     );
     if let Some(rollout) = mesh.rollout() {
         gaps.extend(find_gaps(
             rollout.mesh(),
             &visible.filter(is_staged),
-            principal,
+            viewer,
         ));
     }
     gaps.sort_by_key(|gap| !gap.denies);
     gaps.truncate(MAX_LISTED);
+    let excluded = excluded.without_proxies(mesh);
     let mut faults = view::object_faults(mesh, |key| {
-        key.kind().is_cluster_scoped() || principal.can_view(&key.name.namespace)
+        let namespace = &key.name.namespace;
+        let is_foreign = excluded.contains(namespace) && calls.is_unused_route(mesh, key);
+        key.kind().is_cluster_scoped() || (is_visible(namespace) && !is_foreign)
     });
-    let (bypasses, suspected) = bypasses(mesh, principal);
+    let (bypasses, suspected) = bypasses(mesh, viewer, is_visible);
     faults.extend(suspected.into_iter().chain(bundle_faults(state)));
     faults.truncate(MAX_LISTED);
     api::EnforcementGapsResponse {
         gaps,
         faults,
         bypasses: Some(bypasses),
-        finalization: Some(finalization::list(state, principal)),
-        open_hosts: Some(open_hosts(mesh, principal)),
+        finalization: Some(finalization::list(state, is_visible)),
+        open_hosts: Some(open_hosts(mesh, is_visible)),
         silent_controllers: streams.silent_controllers,
     }
 }
 
 /// Lists the hosts whose sidecar leads any meshed client to ports that their firewall may close.
-fn open_hosts(mesh: &Mesh, principal: &Principal) -> api::OpenHosts {
+fn open_hosts(mesh: &Mesh, is_visible: &dyn Fn(&str) -> bool) -> api::OpenHosts {
     let is_open = |host: &&Instance| {
         let is_reachable = host.ip_addresses().any(|it| !it.is_loopback());
         // Envoy serves only the registered ports, and a gateway has no application.
         !host.is_pod()
             && host.mesh() == MeshMode::Native
             && is_reachable
-            && principal.can_view(&host.name.namespace)
+            && is_visible(&host.name.namespace)
             && served_gateway(mesh, &host.name.namespace, &host.identity).is_none()
             && mesh.closed_on_mesh_port(host) != PortSet::all()
             && allow_policies(mesh, &host.name, None).is_empty()
@@ -114,10 +121,14 @@ fn bundle_faults(state: &State) -> impl Iterator<Item = api::ObjectFault> {
     })
 }
 
-/// Lists the bypasses and the unresolved targets that the principal may view, also in a rollout.
+/// Lists the bypasses and the unresolved targets of the visible namespaces, also in a rollout.
 /// A suspected bypass is listed as a fault, which is only a warning.
-fn bypasses(mesh: &Mesh, principal: &Principal) -> (api::PolicyBypasses, Vec<api::ObjectFault>) {
-    let is_visible = |namespace: &str| principal.can_view(namespace);
+fn bypasses(
+    mesh: &Mesh,
+    viewer: &Principal,
+    is_visible: &dyn Fn(&str) -> bool,
+) -> (api::PolicyBypasses, Vec<api::ObjectFault>) {
+    let may_name = |namespace: &str| viewer.can_view(namespace);
     let meshes = std::iter::once(mesh).chain(mesh.rollout().map(Rollout::mesh));
     let found = meshes
         .clone()
@@ -126,10 +137,10 @@ fn bypasses(mesh: &Mesh, principal: &Principal) -> (api::PolicyBypasses, Vec<api
     let faults = suspected.iter().map(|it| api::ObjectFault {
         object: it.via.to_string(),
         fails_traffic: false,
-        message: it.describe(is_visible),
+        message: it.describe(may_name),
     });
     let found = found.into_iter().filter(Bypass::is_certain);
-    let mut messages: BTreeSet<String> = found.map(|it| it.describe(is_visible)).collect();
+    let mut messages: BTreeSet<String> = found.map(|it| it.describe(may_name)).collect();
     messages.extend(meshes.flat_map(|mesh| unresolved_targets(mesh, is_visible)));
     let messages = messages.into_iter().take(MAX_LISTED).collect();
     (api::PolicyBypasses { messages }, faults.collect())
@@ -138,14 +149,14 @@ fn bypasses(mesh: &Mesh, principal: &Principal) -> (api::PolicyBypasses, Vec<api
 fn find_gaps(
     mesh: &Mesh,
     proxies: &LimitedProxies,
-    principal: &Principal,
+    viewer: &Principal,
 ) -> Vec<api::EnforcementGap> {
     if proxies.is_empty() {
         return Vec::new();
     }
     let mut found = Vec::new();
     for (key, object) in candidates(mesh, |_| true) {
-        let name = if key.kind().is_cluster_scoped() || principal.can_view(&key.name.namespace) {
+        let name = if key.kind().is_cluster_scoped() || viewer.can_view(&key.name.namespace) {
             key.to_string()
         } else {
             format!("{} in another namespace", key.kind().name())
@@ -184,13 +195,9 @@ fn candidates(
 }
 
 impl WritePlan {
-    /// Returns a warning for each gap of the written objects, and for each gap of a stored policy
-    /// that the write extends to more proxies, for example by changing a Service's selector.
-    pub(super) async fn enforcement_warnings(
-        &self,
-        [before, after]: [&Mesh; 2],
-        clients: &dyn ClientsBackend,
-    ) -> Vec<String> {
+    /// Returns the stored objects that the write may extend to more proxies, or `None` if neither
+    /// those nor the written ones can have a gap.
+    pub(super) fn gap_candidates(&self, after: &Mesh) -> Option<Vec<(ObjectKey, AnyObject)>> {
         let written: BTreeSet<&ObjectKey> = self.objects.iter().map(|it| &it.key).collect();
         let targets = written.iter().filter(|key| {
             key.kind().is_route() || matches!(key.kind(), Kind::Service | Kind::Workload)
@@ -199,17 +206,26 @@ impl WritePlan {
         let neighbours = candidates(after, |key| {
             namespaces.contains(&*key.name.namespace) && !written.contains(key)
         });
-        if neighbours.is_empty() && !self.objects.iter().any(|it| can_have_gaps(&it.object)) {
-            return Vec::new();
-        }
-        let streams = clients.limited_proxies().await;
+        let has_candidates =
+            !neighbours.is_empty() || self.objects.iter().any(|it| can_have_gaps(&it.object));
+        has_candidates.then_some(neighbours)
+    }
+
+    /// Returns a warning for each gap of the written objects, and for each gap of the `neighbours`
+    /// that the write extends to more proxies, for example by changing a Service's selector.
+    pub(super) fn enforcement_warnings(
+        &self,
+        [before, after]: [&Mesh; 2],
+        neighbours: &[(ObjectKey, AnyObject)],
+        streams: &api::ProxiesResponse,
+    ) -> Vec<String> {
         let proxies = LimitedProxies::new(&streams.proxies);
         let mut warnings = Vec::new();
         for parsed in &self.objects {
             let found = proxies.warnings(after, &parsed.object).into_iter();
             warnings.extend(found.map(|(path, text)| parsed.problem(&path, text).to_string()));
         }
-        for (key, object) in &neighbours {
+        for (key, object) in neighbours {
             let known = proxies.gaps(before, object);
             let known: BTreeSet<&Name> = known.into_iter().flat_map(|gap| gap.workloads).collect();
             let gaps = proxies.gaps(after, object).into_iter();
@@ -224,9 +240,6 @@ impl WritePlan {
         warnings.extend(streams.silent_controllers.iter().map(|controller| {
             format!("controller {controller} did not respond, so it is unknown whether its proxies can enforce the policies; run `maille check` when it is back")
         }));
-        if clients.may_reject_proxies().await {
-            warnings.push(OVERLOAD_WARNING.to_owned());
-        }
         warnings
     }
 }

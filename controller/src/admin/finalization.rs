@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 use xds_api::maille::v1 as api;
 use xds_api::node::PROTECTION_LEVEL;
 
-use super::Principal;
 use controller_model::{Mesh, ObjectKey, State};
 
 /// The limit on the changes in one response.
@@ -31,8 +30,8 @@ const FINDERS: &[ChangeFinder] = &[
     controller_xds::policies_of_refused_rules,
 ];
 
-/// Lists the changes of the objects that the principal may view.
-pub(super) fn list(state: &State, principal: &Principal) -> api::FinalizationChanges {
+/// Lists the changes of the objects in the visible namespaces.
+pub(super) fn list(state: &State, is_visible: &dyn Fn(&str) -> bool) -> api::FinalizationChanges {
     let mesh = state.mesh();
     if mesh.level() >= PROTECTION_LEVEL {
         return api::FinalizationChanges::default();
@@ -40,9 +39,7 @@ pub(super) fn list(state: &State, principal: &Principal) -> api::FinalizationCha
     let found = FINDERS.iter().flat_map(|find| find(mesh));
     let found = found.chain(editors::registrations(state));
     let visible: BTreeSet<(ObjectKey, String)> = found
-        .filter(|(key, _)| {
-            key.kind().is_cluster_scoped() || principal.can_view(&key.name.namespace)
-        })
+        .filter(|(key, _)| key.kind().is_cluster_scoped() || is_visible(&key.name.namespace))
         .collect();
     let omitted = visible.len().saturating_sub(MAX_CHANGES);
     let changes = visible.into_iter().take(MAX_CHANGES);

@@ -1,8 +1,8 @@
 //! The apply, get and delete RPCs for mesh objects.
 
+mod advice;
 pub(super) mod budget;
 mod bypasses;
-mod detachments;
 pub(super) mod documents;
 pub(super) mod hypothesis;
 pub(super) mod mixed_files;
@@ -20,12 +20,14 @@ use xds_api::generated::maille::v1 as api;
 
 use super::{ObjectBackend, Principal, permissions, view};
 use crate::fleet::ClientsBackend;
+use advice::Advice;
 use controller_capabilities::{LimitedProxies, may_have_gaps};
 use controller_core::consensus::handover::OpenHandovers;
 use controller_core::consensus::{Consensus, ConsensusError};
 use controller_core::identity::KeySealer;
 use controller_core::jwks::prefetch_keys;
-use controller_model::{ApplyResult, Command, Kind};
+use controller_core::util::analysis;
+use controller_model::{ApplyResult, Command, Kind, State};
 use controller_raft::{Consistency, Raft, StateRead};
 use documents::WritePlan;
 
@@ -120,7 +122,7 @@ impl MeshObjects {
             // Nothing takes effect, so report the index at which it was evaluated.
             ApplyResult {
                 index: state.mesh().index(),
-                ..plan.dry_run(&state, principal.as_str())
+                ..apply_to_copy(&state, principal, plan.command()).await?
             }
         } else {
             if plan
@@ -162,6 +164,16 @@ impl MeshObjects {
     }
 }
 
+/// Applies a command to a discarded copy of the state.
+async fn apply_to_copy(
+    state: &Arc<State>,
+    author: &Principal,
+    command: Command,
+) -> Result<ApplyResult, Status> {
+    let (state, author) = (Arc::clone(state), author.as_str().to_owned());
+    Ok(analysis::run(move || state.dry_run(&author, command).1).await?)
+}
+
 /// Commits the handovers that a command needs.
 async fn begin_handovers(
     consensus: &dyn Consensus,
@@ -187,25 +199,31 @@ impl ObjectBackend for MeshObjects {
         let before = self.consensus.state().borrow().clone();
         plan.reject_skipped_passwords(principal, before.mesh())
             .await?;
-        let repetition = detachments::repetition_warning(principal, &before, &key);
+        let repetition = advice::repetition_warning(principal, &before, &key);
         let (applied, delays) = self.write(&plan, principal, key, dry_run).await?;
-        let mut state = self.consensus.state().borrow().clone();
+        let local = self.consensus.state().borrow().clone();
         // The local state lacks a dry run's changes, and may lag behind a forwarded write.
-        if dry_run || state.mesh().index() < applied.index {
-            state = Arc::new(state.dry_run(principal.as_str(), plan.command()).0);
-        }
-        let mut warnings = plan.all_warnings(&before, state.mesh());
+        let has_write = !dry_run && local.mesh().index() >= applied.index;
+        let author = principal.as_str().to_owned();
+        let after = move |plan: &WritePlan| {
+            if has_write {
+                local
+            } else {
+                Arc::new(local.dry_run(&author, plan.command()).0)
+            }
+        };
+        let advice = Advice {
+            principal,
+            is_dry_run: dry_run,
+        };
+        let skipped = std::mem::take(&mut plan.skipped);
+        let warnings = advice.for_apply(plan, Arc::clone(&before), after, self.clients.as_deref());
+        let mut warnings = warnings.await;
         warnings.extend(delays.into_iter().chain(repetition));
-        let written = before.mesh().with_write(&plan.write);
-        warnings.extend(detachments::warnings(principal, before.mesh(), &written).await);
-        if let Some(clients) = &self.clients {
-            let meshes = [before.mesh(), state.mesh()];
-            warnings.extend(plan.enforcement_warnings(meshes, &**clients).await);
-        }
-        for key in &plan.skipped {
+        for key in &skipped {
             // Only a caller who may delete the object learns that it exists.
             let permission = permissions::delete(key.kind());
-            if state.mesh().stored(key).is_some()
+            if before.mesh().stored(key).is_some()
                 && principal.require_on_object(key, permission).await.is_ok()
             {
                 warnings.push(format!(
@@ -231,10 +249,11 @@ impl ObjectBackend for MeshObjects {
             }
             _ => LimitedProxies::default(),
         };
-        let objects = view::list(mesh, &proxies, &request)?;
+        let state = Some(read.to_proto(&self.controller));
+        let listing = analysis::run(move || view::list(read.state.mesh(), &proxies, &request));
         Ok(api::GetResponse {
-            state: Some(read.to_proto(&self.controller)),
-            objects,
+            state,
+            objects: listing.await??,
         })
     }
 
@@ -264,12 +283,14 @@ impl ObjectBackend for MeshObjects {
             });
         }
         let before = self.consensus.state().borrow().clone();
-        let repetition = detachments::repetition_warning(principal, &before, &key);
+        let repetition = advice::repetition_warning(principal, &before, &key);
         let (applied, delays) = self.write(&plan, principal, key, dry_run).await?;
-        let after = before.mesh().with_write(&plan.write);
-        let mut warnings = detachments::warnings(principal, before.mesh(), &after).await;
+        let advice = Advice {
+            principal,
+            is_dry_run: dry_run,
+        };
+        let mut warnings = advice.for_delete(plan, before).await;
         warnings.extend(delays.into_iter().chain(repetition));
-        warnings.extend(plan.dangling_warnings([before.mesh(), &after]));
         Ok(api::DeleteResponse {
             index: applied.index,
             results: documents::results(&applied),

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use tokio::sync::Semaphore;
 use tonic::Status;
 use xds_api::maille::v1 as api;
 
@@ -14,11 +13,9 @@ use super::permissions::{self, VIEW_LOADS, VIEW_PROXIES};
 use crate::fleet::{ClientsBackend, TrafficBackend};
 use controller_core::consensus::Consensus;
 use controller_core::identity::KeySealer;
+use controller_core::util::analysis;
 use controller_model::{Mesh, Name, ObjectKey};
 use controller_prediction::{Context, PredictionError, Proxies};
-
-/// Predictions run off the threads that serve xDS, and take at most this many processors.
-static PREDICTIONS: Semaphore = Semaphore::const_new(2);
 
 #[derive(Debug, Clone)]
 pub(super) struct PredictionHandler {
@@ -48,11 +45,9 @@ impl PredictionHandler {
                     .require_on_object(&put.key, permissions::view(put.key.kind()))
                     .await?;
             }
-            mesh = Hypothesis::new(&plan, &state, principal)?
-                .state
-                .mesh()
-                .clone();
-            warnings = plan.warnings.clone();
+            let (after, plan) = Hypothesis::evaluate(plan, &state, principal).await?;
+            mesh = after.state.mesh().clone();
+            warnings = plan.warnings;
         }
         let streams = self.clients.proxies().await?;
         let silent = streams.silent_controllers.iter();
@@ -128,17 +123,12 @@ async fn predict<T: Send + 'static>(
     streams: api::ProxiesResponse,
     work: impl FnOnce(&Context<'_>) -> T + Send + 'static,
 ) -> Result<T, Status> {
-    let permit = PREDICTIONS.acquire().await;
-    let running = tokio::task::spawn_blocking(move || {
-        // The work continues if the caller leaves.
-        let _permit = permit;
+    let running = analysis::run(move || {
         work(&Context {
             proxies: &Proxies::new(streams.proxies),
             is_visible: &|namespace| viewer.can_view(namespace),
             now: SystemTime::now(),
         })
     });
-    running
-        .await
-        .map_err(|error| Status::internal(format!("the prediction failed: {error}")))
+    Ok(running.await?)
 }

@@ -268,6 +268,20 @@ impl Principal {
         })
     }
 
+    /// Returns a filter that accepts only `wanted`, or all permitted namespaces if that is empty.
+    pub(super) async fn namespace_filter(
+        &self,
+        wanted: String,
+        permission: Permission,
+    ) -> Result<Box<dyn Fn(&str) -> bool + Send>, Status> {
+        if wanted.is_empty() {
+            let viewer = self.scoped_to(permission).await?;
+            return Ok(Box::new(move |namespace| viewer.can_view(namespace)));
+        }
+        self.require_in_namespace(&wanted, permission).await?;
+        Ok(Box::new(move |namespace| namespace == wanted))
+    }
+
     /// Returns the namespaces whose traffic the caller may view. Fails if a query selects only
     /// others, which would otherwise look idle.
     pub(super) async fn traffic_visibility(

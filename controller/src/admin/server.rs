@@ -29,6 +29,7 @@ use controller_core::consensus::Consensus;
 use controller_core::identity::{Authority, KeySealer, ServerTls};
 use controller_core::security::peer_ca::Role;
 use controller_core::util::supervise::Stage;
+use controller_k8s::ExcludedNamespaces;
 
 /// The request size limit. Fits a whole mesh in one file, and is still harmless.
 const MAX_REQUEST_BYTES: usize = 32 << 20;
@@ -50,6 +51,8 @@ pub(crate) struct AdminBackends {
     pub tls: ServerTls,
     /// The cluster's secrets.
     pub secrets: Arc<dyn SecretsBackend>,
+    /// The namespaces whose routes may be meant for another mesh.
+    pub excluded: ExcludedNamespaces,
 }
 
 /// The implementation of `maille.v1.Admin`.
@@ -76,6 +79,7 @@ pub(crate) struct AdminService {
     consensus: Arc<dyn Consensus>,
     sealer: KeySealer,
     read_batcher: Arc<ReadBatcher>,
+    excluded: ExcludedNamespaces,
 }
 
 impl AdminService {
@@ -99,6 +103,7 @@ impl AdminService {
             consensus: Arc::clone(consensus),
             sealer: backends.authority.key_sealer(),
             read_batcher: Arc::default(),
+            excluded: backends.excluded,
             health: HealthHandler {
                 secrets: Arc::clone(&backends.secrets),
                 cluster: Arc::clone(&backends.cluster),

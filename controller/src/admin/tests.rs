@@ -229,6 +229,7 @@ async fn fixture_with(reviewer: Option<Arc<dyn K8sRbac>>) -> Fixture {
         authority: authority.clone(),
         tls: ServerTls::new(),
         secrets: Arc::new(StubBackend),
+        excluded: controller_k8s::ExcludedNamespaces::default(),
     };
     let authenticator = Authenticator::new("mesh.local", consensus.state(), reviewer);
     let service = AdminService::new(&stage, authenticator, backends);

@@ -1,6 +1,9 @@
 //! An index of the Services that have a port without a healthy endpoint.
 //!
 //! The index follows the mesh by its differences, so a query never has to visit every Service.
+//!
+//! On Kubernetes, such a Service may be outside the mesh, starting, or scaled to zero. It is
+//! reported only while meshed calls to it fail.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +14,8 @@ use tokio::sync::watch;
 use tonic::Status;
 use xds_api::maille::v1::UnhealthyServicesResponse;
 
+use super::usage::RecentCalls;
+use controller_core::util::analysis;
 use controller_core::util::supervise::Stage;
 use controller_model::peering::import_name;
 use controller_model::{Health, Kind, Mesh, MeshChange, Name, ObjectKey, State, in_namespace};
@@ -49,16 +54,16 @@ impl UnhealthyServices {
     pub(super) async fn list(
         &self,
         includes: impl Fn(&str) -> bool + Send + 'static,
+        calls: RecentCalls,
     ) -> Result<UnhealthyServicesResponse, Status> {
         let services = self.clone();
-        let listed = tokio::task::spawn_blocking(move || services.updated().list(includes)).await;
-        listed.map_err(|error| Status::internal(error.to_string()))
+        Ok(analysis::run(move || services.updated().list(includes, &calls)).await?)
     }
 
     async fn follow(mut self) {
         loop {
             let services = self.clone();
-            let updated = tokio::task::spawn_blocking(move || drop(services.updated())).await;
+            let updated = analysis::run_in_background(move || drop(services.updated())).await;
             if updated.is_err() || self.states.changed().await.is_err() {
                 return;
             }
@@ -98,14 +103,24 @@ impl UnhealthyIndex {
         self.mesh = mesh.clone();
     }
 
-    fn list(&self, includes: impl Fn(&str) -> bool) -> UnhealthyServicesResponse {
+    fn list(
+        &self,
+        includes: impl Fn(&str) -> bool,
+        calls: &RecentCalls,
+    ) -> UnhealthyServicesResponse {
         let mut response = UnhealthyServicesResponse::default();
         let namespaces = self.by_namespace.iter();
         for (namespace, names) in namespaces.filter(|(namespace, _)| includes(namespace)) {
-            response.count += names.len() as u64;
-            let listed = names.iter().take(MAX_NAMES - response.services.len());
-            let listed = listed.map(|name| format!("{namespace}/{name}"));
-            response.services.extend(listed);
+            for name in names {
+                let service = Name::new(namespace.as_str(), name.as_str());
+                if self.mesh.is_k8s_namespace(namespace) && !calls.failing.contains(&service) {
+                    continue;
+                }
+                response.count += 1;
+                if response.services.len() < MAX_NAMES {
+                    response.services.push(format!("{namespace}/{name}"));
+                }
+            }
         }
         response
     }

@@ -141,7 +141,14 @@ async fn start(
         Some(settings) => Some(k8s::connect(settings.kubeconfig.as_deref()).await?),
         None => None,
     };
-    let shutdown = GracefulShutdown::new(raft.clone(), &config, kubernetes.clone());
+    let stateful_set = kubernetes
+        .clone()
+        .and_then(|client| k8s::ControllerStatefulSet::for_controller(client, &config));
+    if let Some(set) = stateful_set.clone() {
+        let stage = supervisor.stage("rolling update");
+        k8s::start_update_repair(&stage, set, ready.clone());
+    }
+    let shutdown = GracefulShutdown::new(raft.clone(), &config.name, stateful_set);
     let context = AppContext {
         sync_status: std::sync::OnceLock::new(),
         config,
@@ -259,7 +266,7 @@ async fn start(
         version = env!("CARGO_PKG_VERSION"),
         "started"
     );
-    drop(starting);
+    starting.clear();
     Ok(shutdown)
 }
 

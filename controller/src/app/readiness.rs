@@ -59,19 +59,46 @@ impl ReadinessChecks<'_> {
         blocker: impl Fn(&T) -> Option<String> + Send + Sync + 'static,
     ) {
         let (ready, stopping) = (self.ready.clone(), self.stage.stopping());
+        // The start may finish before the task first runs, so the first reason is added here.
+        let mut reason = blocker(&values.borrow_and_update());
+        let mut guard = reason.clone().map(|reason| ready.wait_for(reason));
         self.stage.spawn_critical(task, async move {
-            let mut guard = None;
             loop {
-                let reason = blocker(&values.borrow_and_update());
-                // Add the new reason before dropping the old one, or it would briefly look ready.
-                let next = reason.clone().map(|reason| ready.wait_for(reason));
-                drop(std::mem::replace(&mut guard, next));
                 let change = wait_throttled(&mut values, |value| blocker(value) != reason);
                 tokio::select! {
                     () = stopping.cancelled() => return,
                     changed = change => if changed.is_err() { return },
                 }
+                reason = blocker(&values.borrow_and_update());
+                // Add the new reason before clearing the old one, or it would briefly look ready.
+                let next = reason.clone().map(|reason| ready.wait_for(reason));
+                if let Some(previous) = std::mem::replace(&mut guard, next) {
+                    previous.clear();
+                }
             }
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use controller_core::util::supervise::Supervisor;
+
+    #[tokio::test]
+    async fn a_condition_holds_before_its_task_runs_and_after_it_stops() {
+        let mut supervisor = Supervisor::new();
+        let ready = Readiness::default();
+        let starting = ready.wait_for("starting");
+        let (_sender, values) = watch::channel(());
+        let checks = ReadinessChecks {
+            stage: &supervisor.stage("test"),
+            ready: &ready,
+        };
+        checks.start("member", values, |()| Some("not a member".to_owned()));
+        starting.clear();
+        assert!(!ready.is_serving());
+        supervisor.stop().await;
+        assert!(!ready.is_serving());
     }
 }

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use controller_core::config::Config;
-use controller_k8s::{Client, ControllerStatefulSet, DesiredReplicas};
+use controller_k8s::{ControllerStatefulSet, DesiredReplicas};
 use controller_raft::Raft;
 
 /// How long a restarting controller waits for departing ones, which may need its vote to leave.
@@ -21,13 +20,11 @@ pub(super) struct GracefulShutdown {
 }
 
 impl GracefulShutdown {
-    pub(super) fn new(raft: Raft, config: &Config, kubernetes: Option<Client>) -> Self {
-        let client = kubernetes.filter(|_| config.is_pod() && config.peers_are_members);
+    pub(super) fn new(raft: Raft, name: &str, replicas: Option<ControllerStatefulSet>) -> Self {
         Self {
             raft,
-            name: config.name.clone(),
-            replicas: client
-                .and_then(|client| ControllerStatefulSet::for_controller(client, &config.name)),
+            name: name.to_owned(),
+            replicas,
         }
     }
 

@@ -19,7 +19,9 @@ mod backend_tls;
 use std::collections::BTreeMap;
 
 use comparison::Comparison;
+use controller_model::command::WriteObjects;
 use controller_model::mesh::settings_name;
+use controller_model::policies::protective::POLICY_KINDS;
 use controller_model::{Kind, Mesh, ObjectKey};
 pub use targets::{policies_of_refused_rules, unresolved_targets};
 
@@ -37,6 +39,22 @@ pub struct Detachments {
 }
 
 impl Detachments {
+    /// Returns whether a mesh, or its rollout, has any protection that a change could take away.
+    pub fn are_possible(mesh: &Mesh) -> bool {
+        mesh.settings().is_some()
+            || mesh.rollout().is_some()
+            || POLICY_KINDS.iter().any(|kind| mesh.count(*kind) > 0)
+    }
+
+    /// Compares a mesh with the result of a write.
+    pub fn of_write(before: &Mesh, write: &WriteObjects) -> Self {
+        if Self::are_possible(before) {
+            Self::find(before, &before.with_write(write))
+        } else {
+            Self::default()
+        }
+    }
+
     /// Compares two meshes, and also their rollouts if both have one.
     pub fn find(before: &Mesh, after: &Mesh) -> Self {
         let mut found = Self::default();

@@ -29,7 +29,9 @@ use crate::wait;
 
 const SYSTEM: &str = "maille-system";
 const CONTROLLERS: &str = "statefulset/maille-controller";
+/// The oracle excuses only a detachment that was warned about, so an outage must reject such edits.
 const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.class=-,replicas=1,\
+    protectionFailurePolicy=Fail,\
                       gateways.enabled=true";
 /// Covers the start of a pod on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(180);

@@ -1,6 +1,7 @@
 //! Tests of `maille check` on Kubernetes. Each step breaks something and expects the right check to
 //! report it.
 
+mod everyday;
 mod full_tier;
 mod installed;
 mod preflight;

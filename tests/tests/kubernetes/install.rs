@@ -2,6 +2,8 @@
 //! uninstalls three controllers.
 
 mod backups;
+mod repair;
+mod uninstall;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -194,16 +196,32 @@ fn existing_release(overrides: Value) -> Value {
 
 /// Installs the CRDs and the control plane, and waits for the rollout.
 pub(crate) async fn install(cluster: &Kubernetes, overrides: Value) -> anyhow::Result<()> {
+    install_charts(cluster, overrides).await?;
+    wait_for_rollout(cluster).await
+}
+
+async fn install_charts(cluster: &Kubernetes, overrides: Value) -> anyhow::Result<()> {
     let crds = json!({
         "chart": chart("maille-crds"), "name": "maille-crds", "namespace": SYSTEM, "config_namespace": SYSTEM,
     });
     cluster.helm("install", crds).await?;
-    cluster.helm("install", release(overrides)).await?;
-    wait_for_rollout(cluster).await
+    cluster.helm("install", release(overrides)).await.map(drop)
+}
+
+/// Installs one controller with the CLI and these further values, and waits until it is healthy.
+pub(crate) async fn install_single(cluster: &Kubernetes, values: &str) -> anyhow::Result<()> {
+    cluster.load_product().await?;
+    let base = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true,replicas=1";
+    let values = format!("{base},{values}");
+    let manifests = cluster
+        .maille(&["install", values.trim_end_matches(',')])
+        .await?;
+    cluster.apply(&manifests).await?;
+    cluster.maille(&["check"]).await.map(drop)
 }
 
 /// Runs `helm test`, whose own error lacks the report of the check.
-async fn run_helm_test(cluster: &Kubernetes) -> anyhow::Result<()> {
+pub(crate) async fn run_helm_test(cluster: &Kubernetes) -> anyhow::Result<()> {
     let tested = cluster.helm("test", existing_release(json!({"timeout": 180})));
     let Err(error) = tested.await else {
         return Ok(());

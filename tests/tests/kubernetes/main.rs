@@ -25,6 +25,7 @@ mod lifecycle;
 mod members;
 mod migration;
 mod network_policies;
+mod outage;
 mod peering;
 mod policies;
 mod rbac;

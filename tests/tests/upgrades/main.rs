@@ -4,6 +4,7 @@
 mod check;
 mod configuration;
 mod finalize;
+mod guard;
 mod new_kinds;
 mod old_sidecars;
 mod protocol;

@@ -2,7 +2,7 @@
 //! wait, roll back, upgrade again and finalize. No request and no object is lost.
 
 mod hosts;
-mod kubernetes;
+pub(crate) mod kubernetes;
 
 use std::time::Duration;
 

@@ -34,6 +34,10 @@ pub const HOLD_LABEL: &str = "maille.dev/hold-feature-level";
 /// proxies that cannot enforce it. Controllers before 0.3.0 do not look for them.
 pub const ENFORCEMENT_HEADER: &str = "maille-enforcement-checked";
 
+/// The request header that limits `EnforcementGaps` to one namespace. A field would break the
+/// programs that construct the empty request. Controllers before 0.5.0 ignore it.
+pub const NAMESPACE_HEADER: &str = "maille-namespace";
+
 /// The response header that invites a proxy to send its reports on the xDS connection. The
 /// controller's flow control then keeps unread reports from blocking xDS requests.
 pub const MULTIPLEX_HEADER: &str = "maille-multiplex";

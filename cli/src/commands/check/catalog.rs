@@ -110,7 +110,7 @@ checks! {
         PoliciesHold "policies-hold" "every policy has its target, and no route leads past it"
         CertificatesValid "certificates-valid" "no workload certificate has expired"
         CertificatesRenew "certificates-renew" "no certificate renewal is overdue"
-        ServicesHealthy "services-healthy" "every Service port has a healthy endpoint"
+        ServicesHealthy "services-healthy" "every Service port in use has a healthy endpoint"
         ReplicasServe "replicas-serve" "no replica is ejected, or fails most of its requests"
         AdministratorValid "administrator-valid" "your admin certificate does not expire soon"
     }

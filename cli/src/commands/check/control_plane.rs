@@ -7,20 +7,20 @@ use base64::engine::general_purpose::STANDARD;
 use cli_core::cluster::Cluster;
 use cli_core::failure::{Exit, Failure, Outcome};
 use cli_core::kubernetes::Kubernetes;
-use cli_core::kubernetes::pod::{condition, container_statuses, is_ready};
+use cli_core::kubernetes::pod::{condition, container_statuses, is_active, is_ready};
 use cli_core::util::json::ValueExt;
 use jiff::Timestamp;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use serde_json::{Value, json};
 
-use super::pods::DENIAL_PREFIX;
+use super::pods::{self, DENIAL_PREFIX};
 use super::{CheckId, Finding};
 use crate::claims::ControllerClaims;
 
 /// The paths of the webhook configurations.
-const INJECTOR: &str = "mutatingwebhookconfigurations/maille-injector";
-const VALIDATOR: &str = "validatingwebhookconfigurations/maille-validator";
+pub(super) const INJECTOR: &str = "mutatingwebhookconfigurations/maille-injector";
+pub(super) const VALIDATOR: &str = "validatingwebhookconfigurations/maille-validator";
 /// The annotation that the chart sets on the controllers' ConfigMap: `true` or `false`.
 const HAS_INJECTOR: &str = "maille.dev/injector";
 
@@ -114,6 +114,16 @@ pub(super) async fn configuration(kubernetes: &Kubernetes, namespace: &str) -> O
     })
 }
 
+/// Reads the chart's `injector.excludedNamespaces`. Charts before 0.5.0 do not record them.
+pub(super) async fn excluded_namespaces(
+    kubernetes: &Kubernetes,
+    namespace: &str,
+) -> BTreeSet<String> {
+    let found = config_map(kubernetes, namespace).await.unwrap_or_default();
+    let names = found["metadata"]["annotations"]["maille.dev/excluded-namespaces"].text();
+    names.split_whitespace().map(str::to_owned).collect()
+}
+
 async fn config_map(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Value> {
     let path = format!("/api/v1/namespaces/{namespace}/configmaps/maille-config");
     Ok(kubernetes.get(&path).await?.unwrap_or_default())
@@ -126,10 +136,14 @@ async fn webhooks(
 ) -> Outcome<Vec<(&'static str, Option<Value>)>> {
     let mut found = Vec::new();
     for path in expected_webhooks(&config_map(kubernetes, namespace).await?) {
-        let url = format!("/apis/admissionregistration.k8s.io/v1/{path}");
-        found.push((path, kubernetes.get(&url).await?));
+        found.push((path, get_webhook(kubernetes, path).await?));
     }
     Ok(found)
+}
+
+pub(super) async fn get_webhook(kubernetes: &Kubernetes, path: &str) -> Outcome<Option<Value>> {
+    let url = format!("/apis/admissionregistration.k8s.io/v1/{path}");
+    kubernetes.get(&url).await
 }
 
 /// Returns the expected webhooks. The validator is always installed, and the injector is optional.
@@ -164,6 +178,7 @@ fn running(
         };
         waiting.push(reason.to_owned());
     }
+    waiting.extend(stuck_update(set, pods, unready_nodes));
     Finding::new(
         CheckId::ControllersRun,
         ready >= replicas.max(1) && rolled_out,
@@ -173,6 +188,33 @@ fn running(
             waiting.join("; ")
         ),
     )
+}
+
+/// Returns the remedy for a rolling update that unready pods of an earlier revision hold up. An
+/// updated controller deletes most of them itself, but Kubernetes does not always start one.
+fn stuck_update(set: &Value, pods: &[Value], unready_nodes: &BTreeSet<String>) -> Option<String> {
+    let revision = set["status"]["updateRevision"].as_str()?;
+    let stuck = pods.iter().filter(|pod| {
+        let is_outdated = pod["metadata"]["labels"]["controller-revision-hash"] != revision;
+        // The controller of a lost node may still run.
+        let is_lost = unready_nodes.contains(pod["spec"]["nodeName"].text());
+        is_outdated && is_active(pod) && !is_ready(pod) && !is_lost
+    });
+    let names = Vec::from_iter(stuck.map(|pod| pod["metadata"]["name"].text()));
+    let mut volumes = set["spec"]["template"]["spec"]["volumes"].items();
+    let is_in_memory = volumes.any(|one| one["name"] == "data" && one["emptyDir"].is_object());
+    let caution = if is_in_memory {
+        ", which discards their state in `storage.memory`"
+    } else {
+        ""
+    };
+    (!names.is_empty()).then(|| {
+        format!(
+            "outdated pods hold up the update; if that lasts, run `kubectl -n {} delete pod {}`{caution}",
+            set["metadata"]["namespace"].text(),
+            names.join(" ")
+        )
+    })
 }
 
 /// Returns whether all pods run the current revision. One is always down during a rolling update.
@@ -279,6 +321,7 @@ pub(super) async fn check_roots(
     kubernetes: &Kubernetes,
     namespace: &str,
     cluster: &Cluster,
+    only: Option<&str>,
 ) -> Outcome<Finding> {
     let roots = match cluster.authority().await {
         Ok(authority) => authority
@@ -296,8 +339,8 @@ pub(super) async fn check_roots(
             bundles.push((path.to_owned(), pem));
         }
     }
-    let maps = "/api/v1/configmaps?fieldSelector=metadata.name%3Dmaille-roots";
-    for map in kubernetes.list(maps).await? {
+    let maps = "configmaps?fieldSelector=metadata.name%3Dmaille-roots";
+    for map in kubernetes.list(&pods::path("/api/v1", only, maps)).await? {
         let pem = map["data"]["roots.pem"].text();
         let location = map["metadata"]["namespace"].text();
         bundles.push((format!("configmap/maille-roots in {location}"), pem.into()));
@@ -380,6 +423,30 @@ mod tests {
         let mut lost = pod("c-1", json!({}));
         lost["spec"]["nodeName"] = json!("gone");
         check(1, &[lost], false, "c-1: its node gone is not ready");
+    }
+
+    #[test]
+    fn only_unready_outdated_pods_are_to_be_deleted() {
+        let set = json!({"metadata": {"namespace": "mesh"}, "status": {"updateRevision": "new"}});
+        let at = |name: &str, revision: &str, ready: &str| {
+            let mut pod = pod(
+                name,
+                json!({"conditions": [{"type": "Ready", "status": ready}]}),
+            );
+            pod["metadata"]["labels"]["controller-revision-hash"] = json!(revision);
+            pod
+        };
+        let pods = [
+            at("c-0", "old", "False"),
+            at("c-1", "old", "True"),
+            at("c-2", "new", "False"),
+        ];
+        let remedy = stuck_update(&set, &pods, &BTreeSet::new()).unwrap_or_default();
+        assert!(
+            remedy.ends_with("`kubectl -n mesh delete pod c-0`"),
+            "{remedy}"
+        );
+        assert_eq!(stuck_update(&set, &pods[1..], &BTreeSet::new()), None);
     }
 
     #[test]

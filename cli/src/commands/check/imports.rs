@@ -17,6 +17,7 @@ const PUBLISHED: &str = "/apis/multicluster.x-k8s.io/v1alpha1/serviceimports?lab
 pub(super) async fn finding(
     kubernetes: &Kubernetes,
     cluster: &Cluster,
+    only: Option<&str>,
 ) -> Outcome<Option<Finding>> {
     // Older controllers do not know the kind, and other checks report unreachable ones.
     if get_all(cluster, "Peering")
@@ -41,6 +42,7 @@ pub(super) async fn finding(
     let published: BTreeSet<String> = published.collect();
     let imports = get_all(cluster, "ServiceImport").await?.into_iter();
     let imports = imports.filter(|it| namespaces.contains(&it.namespace));
+    let imports = imports.filter(|import| only.is_none_or(|only| import.namespace == only));
     let names = imports.map(|it| format!("{}/{}", it.namespace, it.name));
     Ok(Some(Finding::from_offenders(
         CheckId::ImportsPublished,

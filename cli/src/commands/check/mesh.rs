@@ -32,7 +32,7 @@ const PENDING_PROTECTIONS: &str = "; these protections begin at finalization: `r
     Envoy's stricter checks of tokens, paths and headers, the corrected `auth-url` and blocks of \
     Ingresses, and waiting for peered meshes";
 
-/// Runs the checks. `namespace` limits the check of Services.
+/// Runs the checks. `namespace` limits those of users' objects and proxies.
 pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<Finding> {
     // First, so that the other checks do not see a cluster in the middle of its bootstrap.
     let authority = authority_after_bootstrap(cluster).await;
@@ -66,7 +66,7 @@ pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<
     };
     let services = services(cluster, namespace).await;
     let [enforced, restricted, working, holding, finalization] =
-        enforcement::findings(cluster, first.status.feature_level).await;
+        enforcement::findings(cluster, namespace, first.status.feature_level).await;
     let replicated = [
         rollout(&first.status),
         backups::finding(&survey, now),
@@ -87,7 +87,7 @@ pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<
     });
     let level = first.status.feature_level;
     checks.push(replicas::finding(cluster, namespace).await);
-    checks.extend(proxies::findings(cluster, authority.ok().as_ref(), level, now).await);
+    checks.extend(proxies::findings(cluster, namespace, authority.ok().as_ref(), level, now).await);
     checks
 }
 
@@ -158,7 +158,7 @@ fn upgrade(survey: &Survey) -> Finding {
     Finding::new(ID, is_settled, detail.clone(), detail).or_warning()
 }
 
-/// A Service may be scaled to zero on purpose, so this is only a warning.
+/// An application that is down is no fault of the mesh, so this is only a warning.
 async fn services(cluster: &Cluster, namespace: Option<&str>) -> Finding {
     let request = api::UnhealthyServicesRequest {
         namespace: namespace.unwrap_or_default().to_owned(),
@@ -173,7 +173,7 @@ async fn services(cluster: &Cluster, namespace: Option<&str>) -> Finding {
     Finding::new(
         CheckId::ServicesHealthy,
         count == 0,
-        "every Service port has a healthy endpoint".to_owned(),
+        "every Service port in use has a healthy endpoint".to_owned(),
         format!(
             "{}: a port has no healthy endpoint, so requests to it fail; check the selector and \
              the workloads' health with `maille get service NAME -n NAMESPACE -o yaml`",

@@ -62,7 +62,11 @@ impl CalledPort {
     }
 }
 
-pub(super) async fn finding(kubernetes: &Kubernetes, cluster: &Cluster) -> Outcome<Finding> {
+pub(super) async fn finding(
+    kubernetes: &Kubernetes,
+    cluster: &Cluster,
+    only: Option<&str>,
+) -> Outcome<Finding> {
     // Query this first, because the list of a cluster's CRDs can be many megabytes.
     match strict_ports(cluster, &[], &[]).await {
         Ok(strict) if strict.any_strict => {}
@@ -83,6 +87,7 @@ pub(super) async fn finding(kubernetes: &Kubernetes, cluster: &Cluster) -> Outco
     calls.extend(services.iter().flat_map(external_ports));
     let (balanced, gap) = load_balancers::called_ports(kubernetes, &services).await;
     calls.extend(balanced);
+    calls.retain(|call| only.is_none_or(|only| call.namespace == only));
     let ports: Vec<api::NamedPort> = calls.iter().map(CalledPort::target).collect();
     let strict = match strict_ports(cluster, &ports, &[]).await {
         Ok(strict) => strict.service_ports,

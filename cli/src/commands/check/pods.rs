@@ -1,6 +1,7 @@
 //! Checks of pods and their sidecars, through the Kubernetes API.
 
 mod admitted;
+mod readiness;
 mod node;
 mod scrapers;
 
@@ -8,17 +9,15 @@ use cli_core::cluster::Cluster;
 use cli_core::failure::{Failure, Outcome};
 use cli_core::kubernetes::Kubernetes;
 use cli_core::kubernetes::pod::enrolment;
-use cli_core::kubernetes::pod::{
-    can_have_sidecar, container_statuses, containers, is_active, is_injected, is_ready, name,
-};
-use cli_core::printer::pluralize;
+use cli_core::kubernetes::pod::{can_have_sidecar, containers, is_active, is_injected, name};
 use cli_core::util::json::ValueExt;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
+use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use xds_api::maille::v1::StatusRequest;
 
-use super::control_plane::configuration;
+use super::control_plane::{configuration, excluded_namespaces};
 use super::network::MtlsPort;
 use super::{CheckId, Finding, Scope, add_unknown, network, one_line};
 use crate::commands::install::GATEWAY_LABEL;
@@ -50,6 +49,7 @@ pub(super) struct ProxyCheck<'a> {
 
 /// Decides which pods should have a sidecar.
 struct InjectionPolicy<'a> {
+    /// All but the excluded ones.
     namespaces: &'a [Value],
     keys: &'a [&'a str],
     only: Option<&'a str>,
@@ -59,8 +59,10 @@ impl InjectionPolicy<'_> {
     /// Returns whether a pod, or a pod template, in `namespace` should have a sidecar.
     fn should_inject(&self, namespace: &Value, pod: &Value) -> bool {
         let mut namespaces = self.namespaces.iter();
-        let namespace = namespaces.find(|one| one["metadata"]["name"] == *namespace);
-        let mode = inject_mode(pod, self.keys).or_else(|| inject_mode(namespace?, self.keys));
+        let Some(namespace) = namespaces.find(|one| one["metadata"]["name"] == *namespace) else {
+            return false;
+        };
+        let mode = inject_mode(pod, self.keys).or_else(|| inject_mode(namespace, self.keys));
         // Linkerd's `ingress` also requests a sidecar.
         matches!(mode, Some("enabled" | "ingress")) && can_have_sidecar(pod)
     }
@@ -88,7 +90,7 @@ async fn mtls_port(cluster: Option<&Cluster>) -> Option<MtlsPort> {
 
 pub(super) async fn findings(target: &ProxyCheck<'_>) -> Vec<Finding> {
     let (kubernetes, only) = (target.kubernetes, target.only);
-    let namespaces = kubernetes.list("/api/v1/namespaces").await;
+    let mut namespaces = kubernetes.list("/api/v1/namespaces").await;
     let existing = namespaces.as_deref().ok();
     let pods = match only
         .zip(existing)
@@ -134,15 +136,21 @@ pub(super) async fn findings(target: &ProxyCheck<'_>) -> Vec<Finding> {
         )),
     };
     let mut findings = vec![
-        unready_sidecars(&meshed),
+        readiness::finding(&meshed, Timestamp::now()),
         Finding::from_result(CheckId::ScrapePortsOpen, scraped),
     ];
     findings.extend(network);
     match (
-        &namespaces,
-        &configuration(kubernetes, target.control_plane).await,
+        &mut namespaces,
+        &mut configuration(kubernetes, target.control_plane).await,
     ) {
         (Ok(namespaces), Ok(configuration)) => {
+            // A request for a sidecar has no effect there, and may be meant for another mesh.
+            let excluded = excluded_namespaces(kubernetes, target.control_plane).await;
+            namespaces.retain(|one| !excluded.contains(one["metadata"]["name"].text()));
+            pods.retain(|pod| {
+                is_injected(pod) || !excluded.contains(pod["metadata"]["namespace"].text())
+            });
             let settings = &configuration["injection"];
             findings.extend(injection(target, settings, namespaces, &pods).await);
             let cluster = target.cluster;
@@ -282,26 +290,6 @@ fn missing_sidecars(injection: &InjectionPolicy<'_>, pods: &[Value]) -> Finding 
         &names(failing),
         "every pod with injection enabled has a sidecar",
         "injection is enabled, but the pod has no sidecar; restart it (`kubectl rollout restart`), and check its events for why the injector skipped it",
-    )
-}
-
-fn unready_sidecars(meshed: &[&Value]) -> Finding {
-    let is_proxy_ready = |pod: &Value| {
-        container_statuses(pod).any(|one| one["name"] == "maille-proxy" && one["ready"] == true)
-    };
-    let meshed: Vec<&Value> = meshed
-        .iter()
-        .copied()
-        .filter(|pod| enrolment(pod).is_none())
-        .collect();
-    let failing = meshed
-        .iter()
-        .filter(|pod| !is_ready(pod) && !is_proxy_ready(pod));
-    Finding::from_offenders(
-        CheckId::SidecarsReady,
-        &names(failing.copied()),
-        &format!("{} with sidecars", pluralize(meshed.len(), "pod", "pods")),
-        "the sidecar is not ready; `kubectl logs POD -c maille-proxy` shows what it is waiting for",
     )
 }
 
@@ -471,17 +459,5 @@ mod tests {
         check(json!({IMAGE_ANNOTATION: "x:1"}), &[], true);
         check(Value::Null, &[shop("x:1")], true);
         check(json!({IMAGE_ANNOTATION: "x:3"}), &[shop("x:1")], false);
-    }
-
-    #[test]
-    fn a_sidecar_may_be_ready_before_its_application() {
-        let with = |ready: bool| {
-            let mut pod = pod("a", Value::Null);
-            pod["status"]["initContainerStatuses"] =
-                json!([{"name": "maille-proxy", "ready": ready}]);
-            pod
-        };
-        assert!(unready_sidecars(&[&with(true)]).passed());
-        assert!(!unready_sidecars(&[&with(false)]).passed());
     }
 }

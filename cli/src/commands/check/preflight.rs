@@ -13,7 +13,7 @@ use cli_core::util::json::ValueExt;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::{CheckId, Finding, balancing, cni, gateway_api, one_line, pods};
+use super::{CheckId, Finding, balancing, cni, gateway_api, leftovers, one_line, pods};
 use crate::commands::install;
 
 /// An API group that only OpenShift has.
@@ -50,7 +50,10 @@ pub(super) async fn findings(
         evaluate(CheckId::PodSecurity, &namespaces, conflicts::pod_security),
         evaluate(CheckId::OtherMeshes, &webhooks, conflicts::other_meshes),
         evaluate(CheckId::ClusterClocks, &leases, clocks),
-        evaluate(CheckId::NotInstalled, &sets, conflicts::not_installed),
+        match leftovers::finding(&kubernetes, CheckId::NotInstalled).await {
+            Some(finding) => finding.or_warning(),
+            None => evaluate(CheckId::NotInstalled, &sets, conflicts::not_installed),
+        },
         evaluate(CheckId::NodeVersions, &nodes, platform::node_versions),
         evaluate(CheckId::Architectures, &nodes, platform::architectures),
     ];

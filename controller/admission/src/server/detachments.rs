@@ -7,6 +7,7 @@ use std::time::Duration;
 use tracing::warn;
 
 use controller_core::consensus::Consensus;
+use controller_core::util::analysis;
 use controller_core::util::supervise::Stage;
 use controller_k8s::{self as k8s, Client};
 use controller_model::State;
@@ -42,7 +43,7 @@ async fn follow(client: &Client, consensus: &dyn Consensus) {
         };
         let current = Arc::clone(&after);
         let compare = move || Detachments::find(before.mesh(), current.mesh()).describe();
-        for (policy, warning) in tokio::task::spawn_blocking(compare)
+        for (policy, warning) in analysis::run_in_background(compare)
             .await
             .unwrap_or_default()
         {

@@ -1,33 +1,30 @@
 //! The webhook that warns about a change that takes a policy's target away. It rejects nothing.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use crate::review::AdmissionRequest;
 use controller_core::security::peer_ca::{AccessRequest, K8sRbac, K8sUser};
+use controller_core::util::analysis::{self, AnalysisError};
 use controller_k8s as k8s;
 use controller_model::State;
 use controller_xds::Detachments;
 
-/// The time for a comparison, including its wait for a permit. The API server waits five seconds.
-const COMPARISON_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time for all access reviews of one request.
-const REVIEW_TIMEOUT: Duration = Duration::from_secs(1);
-/// A comparison can take long, and must not delay the injection of sidecars or xDS.
-static COMPARISONS: Semaphore = Semaphore::const_new(2);
-
-async fn compare(review: &AdmissionRequest, state: Arc<State>) -> Option<Detachments> {
-    let permit = COMPARISONS.acquire().await.ok()?;
+async fn compare(
+    review: &AdmissionRequest,
+    state: Arc<State>,
+    deadline: Instant,
+) -> Result<Detachments, AnalysisError> {
+    if !Detachments::are_possible(state.mesh()) {
+        return Ok(Detachments::default());
+    }
     let (old, new) = (review.old_object.clone(), review.object.clone());
-    let comparing = tokio::task::spawn_blocking(move || {
-        let _permit = permit;
-        let after = k8s::predict(&old, &new, &state)?;
-        Some(Detachments::find(state.mesh(), after.mesh()))
+    let comparing = analysis::run(move || match k8s::predict(&old, &new, &state) {
+        Some(after) => Detachments::find(state.mesh(), after.mesh()),
+        None => Detachments::default(),
     });
-    comparing.await.ok()?
+    analysis::until(deadline, comparing).await
 }
 
 /// Returns the warnings. They name the policies of the object's namespace, and those of other
@@ -36,16 +33,12 @@ pub(super) async fn warnings(
     review: &AdmissionRequest,
     state: Arc<State>,
     rbac: &dyn K8sRbac,
+    deadline: Instant,
 ) -> Vec<String> {
-    let found = match timeout(COMPARISON_TIMEOUT, compare(review, state)).await {
-        Ok(Some(found)) => found,
-        Ok(None) => return Vec::new(),
-        Err(_) => {
-            let text = "Maille is too busy to tell whether this change detaches a policy; run `maille check`";
-            return vec![text.to_owned()];
-        }
+    let found = match compare(review, state, deadline).await {
+        Ok(found) => found,
+        Err(error) => return vec![error.warning()],
     };
-    let deadline = Instant::now() + REVIEW_TIMEOUT;
     let user = Arc::new(K8sUser {
         name: review.user_info.username.clone(),
         uid: review.user_info.uid.clone(),
@@ -67,4 +60,32 @@ pub(super) async fn warnings(
         }
     }
     found.warnings(&visible)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::sync::mpsc;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+    use controller_model::testing::TestLog;
+
+    #[tokio::test]
+    async fn a_busy_pool_causes_a_warning_instead_of_a_wait() {
+        let mut occupants = Vec::new();
+        for _ in 0..2 {
+            let (release, released) = mpsc::channel::<()>();
+            analysis::run(move || released.recv()).now_or_never();
+            occupants.push(release);
+        }
+        let mut log = TestLog::new();
+        let policy = "{apiVersion: maille.dev/v1alpha1, kind: AuthorizationPolicy, metadata: {name: p}, spec: {rules: [{}]}}";
+        log.put(policy).into_result().unwrap();
+        let review = br#"{"apiVersion": "admission.k8s.io/v1", "request": {"uid": "u"}}"#;
+        let review = crate::review::parse(review).unwrap();
+        let found = compare(&review, Arc::new(log.state), Instant::now()).await;
+        assert!(found.unwrap_err().warning().contains("ran out of time"));
+    }
 }

@@ -328,6 +328,7 @@ fn read_kubernetes(file: &mut FieldReader) -> Option<KubernetesConfig> {
     let kubeconfig = fields.string("kubeconfig");
     let credentials = fields.string("credentials");
     let gateways = read_gateways(&mut fields);
+    let excluded = std::env::var("MAILLE_EXCLUDED_NAMESPACES").unwrap_or_default();
     fields.finish();
     let kubeconfig = match (kubeconfig, credentials) {
         (Some(kubeconfig), None) => Some(Some(PathBuf::from(kubeconfig.value))),
@@ -354,6 +355,7 @@ fn read_kubernetes(file: &mut FieldReader) -> Option<KubernetesConfig> {
     };
     Some(KubernetesConfig {
         kubeconfig: kubeconfig?,
+        excluded_namespaces: excluded.split_whitespace().map(str::to_owned).collect(),
         gateways,
     })
 }

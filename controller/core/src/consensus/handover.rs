@@ -12,6 +12,7 @@ use xds_api::maille::v1::Proxy;
 use xds_api::node::ENVOY_AGENT;
 
 use super::{Consensus, ConsensusError};
+use crate::util::analysis::BlockingPool;
 use crate::util::clock::now_millis;
 use controller_model::policies::handover::Handover;
 use controller_model::{Command, Proposal, State};
@@ -27,6 +28,9 @@ const ENVOY_DELAY: Duration = Duration::from_millis(250);
 const MAX_HANDOVER_BYTES: usize = 256 * 1024;
 /// The workloads that a warning names.
 const MAX_NAMED: usize = 3;
+
+/// A write cannot do without its plan, so plans have no deadline, and never wait for advice.
+static PLANNING: BlockingPool = BlockingPool::new(2);
 
 /// The committed handovers of a change that is about to be written.
 #[derive(Debug, Default)]
@@ -53,7 +57,12 @@ impl OpenHandovers {
             return Ok(open);
         }
         let state = consensus.read().await?;
-        for mut handover in state.plan_handovers(command) {
+        let command = command.clone();
+        let planning = PLANNING.run(move || (state.plan_handovers(&command), state, command));
+        let (planned, state, command) = planning.await.map_err(|error| {
+            ConsensusError::Unavailable(format!("cannot plan the policy handover: {error}"))
+        })?;
+        for mut handover in planned {
             handover.name.name = hex::encode(rand::random::<[u8; 8]>());
             handover.started_at = (now_millis() / 1000).cast_signed();
             if handover.encoded_len() <= MAX_HANDOVER_BYTES {
@@ -85,7 +94,7 @@ impl OpenHandovers {
             let lagging = open.handovers.iter().filter(|it| !it.withheld.is_empty());
             try_join_all(lagging.map(|it| commit(consensus, it.clone()))).await?;
         }
-        open.basis = Some((state, command.clone()));
+        open.basis = Some((state, command));
         Ok(open)
     }
 
@@ -113,10 +122,12 @@ impl OpenHandovers {
 
     /// Records that the change has been written, and returns the warnings for its author.
     pub async fn finish(mut self, consensus: &dyn Consensus) -> Vec<String> {
-        if let Some((basis, command)) = &self.basis
+        if let Some((basis, command)) = self.basis.take()
             && let Ok(written) = consensus.read().await
         {
-            let unplanned = basis.unplanned_policies(command, written.mesh());
+            let comparing =
+                PLANNING.run(move || basis.unplanned_policies(&command, written.mesh()));
+            let unplanned = comparing.await.unwrap_or_default();
             self.warnings.extend(unplanned.iter().map(|policy| format!(
                 "{policy} has new servers through this change and a concurrent one, so requests can get past it until all proxies have both; see `maille proxies`"
             )));

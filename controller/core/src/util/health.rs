@@ -40,7 +40,7 @@ pub struct Readiness {
 }
 
 impl Readiness {
-    /// Marks the process unready until the guard is dropped. `/ready` shows the reason.
+    /// Marks the process unready until the guard is cleared. `/ready` shows the reason.
     pub fn wait_for(&self, reason: impl Into<String>) -> NotReadyGuard {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         self.reasons().insert(id, reason.into());
@@ -66,16 +66,18 @@ impl Readiness {
     }
 }
 
-/// Guard that keeps the process unready until it is dropped.
+/// Guard that keeps the process unready until it is cleared. Dropping it does not clear it, so a
+/// failed start or a stopped task never makes the process ready.
 #[derive(Debug)]
-#[must_use = "dropping the guard marks the process ready"]
+#[must_use = "the process stays unready until the guard is cleared"]
 pub struct NotReadyGuard {
     readiness: Readiness,
     id: u64,
 }
 
-impl Drop for NotReadyGuard {
-    fn drop(&mut self) {
+impl NotReadyGuard {
+    /// Removes the reason.
+    pub fn clear(self) {
         let mut reasons = self.readiness.reasons();
         reasons.remove(&self.id);
         if reasons.is_empty() {
@@ -237,7 +239,7 @@ mod tests {
             "{response}"
         );
         assert!(get(address, "/serving").await.starts_with("HTTP/1.1 503"));
-        drop(leader);
+        leader.clear();
         assert!(get(address, "/ready").await.starts_with("HTTP/1.1 200"));
         let _lost = readiness.wait_for("no leader any more");
         assert!(get(address, "/ready").await.starts_with("HTTP/1.1 503"));

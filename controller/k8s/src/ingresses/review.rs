@@ -14,6 +14,7 @@ use super::plan::{Plan, PlannedIngress, Planner};
 use super::polled::{self, PolledObjects};
 use crate::client::cache::CachedObjects;
 use crate::client::timeout::with_request_timeout;
+use controller_core::util::analysis;
 use controller_core::util::telemetry::error_chain;
 use controller_model::State;
 
@@ -79,9 +80,7 @@ async fn review(client: &Client, object: &Value, state: Arc<State>) -> Result<Ve
     let plan = async |ingresses: CachedObjects<Ingress>, fetched: PolledObjects| {
         let (classes, state) = (classes.clone(), Arc::clone(&state));
         let task = move || Planner::default().plan(&ingresses, &classes, &fetched, &state);
-        tokio::task::spawn_blocking(task)
-            .await
-            .map_err(|error| error.to_string())
+        analysis::run(task).await.map_err(|error| error.to_string())
     };
     let mut changed = plan(after.clone(), PolledObjects::new()).await?;
     let fetched = polled::fetch(client, &changed.polled).await;

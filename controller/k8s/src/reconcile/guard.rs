@@ -1,8 +1,9 @@
 //! Makes the edits that could detach a policy fail while no controller can warn about them.
 //!
-//! The chart's protection webhooks admit everything without a controller. The leader copies them to
-//! `maille-guard` with `failurePolicy: Fail`, but only for the namespaces that policies depend on.
-//! A controller admits every request of these copies, and warns through the originals.
+//! The chart's protection webhook admits everything without a controller. With
+//! `protectionFailurePolicy: Fail`, the leader copies it to `maille-guard` with that policy, but
+//! only for the namespaces that policies depend on. A controller admits every request of the copy,
+//! and warns through the original.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ use k8s_openapi::api::admissionregistration::v1::{
     MatchCondition, ValidatingWebhook, ValidatingWebhookConfiguration,
 };
 use kube::api::{Patch, PatchParams};
-use kube::{Api, Client};
+use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 use xds_api::node::PROTECTION_LEVEL;
 
@@ -20,6 +21,8 @@ use controller_model::policies::policy_attachment::target_key;
 use controller_model::{Kind, Mesh, ObjectKey};
 
 const GUARD: &str = "maille-guard";
+/// The validator's annotation with the chart's `protectionFailurePolicy`.
+const FAILURE_POLICY: &str = "maille.dev/protection-failure-policy";
 const SOURCE_SUFFIX: &str = ".protection.maille.dev";
 /// Longer than that of a warning, because a late response rejects the edit.
 const TIMEOUT_SECONDS: i32 = 10;
@@ -64,7 +67,12 @@ pub(super) async fn reconcile(
     else {
         return Ok(());
     };
-    let desired = webhooks(validator.webhooks.unwrap_or_default(), &namespaces);
+    let desired = match validator.annotations().get(FAILURE_POLICY) {
+        // `kubectl apply` leaves the guard of an earlier installation behind.
+        Some(policy) if policy != "Fail" => Vec::new(),
+        // The chart of 0.4.0 has no annotation, and creates the guard only for `Fail`.
+        _ => webhooks(validator.webhooks.unwrap_or_default(), &namespaces),
+    };
     if guard.webhooks.unwrap_or_default() == desired {
         return Ok(());
     }

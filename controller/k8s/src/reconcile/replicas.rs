@@ -7,7 +7,8 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::{Api, Client};
 use tracing::warn;
 
-use controller_core::config::split_ordinal;
+use crate::client::timeout::with_request_timeout;
+use controller_core::config::{Config, split_ordinal};
 use controller_core::util::telemetry::error_chain;
 
 /// Short, because the termination grace period is running.
@@ -16,8 +17,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The StatefulSet that runs the controllers.
 #[derive(Debug, Clone)]
 pub struct ControllerStatefulSet {
-    api: Api<StatefulSet>,
-    set: String,
+    pub(super) api: Api<StatefulSet>,
+    pub(super) set: String,
+    /// The name of this controller's pod.
+    pub(super) own_pod: String,
 }
 
 /// The pods that the StatefulSet retains: the first `count` ordinals.
@@ -28,11 +31,14 @@ pub struct DesiredReplicas {
 }
 
 impl ControllerStatefulSet {
-    /// Returns the StatefulSet of the named controller, or `None` if the name has no ordinal.
-    pub fn for_controller(client: Client, controller: &str) -> Option<Self> {
-        let set = split_ordinal(controller)?.0.to_owned();
-        let api = Api::default_namespaced(client);
-        Some(Self { api, set })
+    /// Returns the StatefulSet of this controller, or `None` if it does not run in one.
+    pub fn for_controller(client: Client, config: &Config) -> Option<Self> {
+        let (set, _) = split_ordinal(&config.name)?;
+        (config.is_pod() && config.peers_are_members).then(|| Self {
+            api: Api::default_namespaced(with_request_timeout(&client)),
+            set: set.to_owned(),
+            own_pod: config.name.clone(),
+        })
     }
 
     /// Returns the pods that remain, or `None` if no pod is known to be removed permanently.

@@ -81,6 +81,7 @@ impl Fixture {
         clients: Option<&[Proxy]>,
     ) -> Option<Value> {
         let context = StatusContext {
+            excluded: ExcludedNamespaces::default(),
             state: &self.log.state,
             now: NOW,
             clients,
@@ -433,6 +434,7 @@ fn a_proxy_that_cannot_enforce_a_policy_is_named_in_its_status() {
     }]);
     let mesh = fixture.log.state.mesh();
     let context = StatusContext {
+        excluded: ExcludedNamespaces::default(),
         state: &fixture.log.state,
         now: NOW,
         clients: None,
@@ -500,6 +502,7 @@ fn conflicting_routes_of_a_port_report_conflicted() {
         let entries = fixture.index.entries().iter();
         let actual = entries.map(|(key, entry)| {
             let context = StatusContext {
+                excluded: ExcludedNamespaces::default(),
                 state: &fixture.log.state,
                 now: NOW,
                 clients: None,
@@ -581,6 +584,7 @@ fn gateways_and_their_routes_get_a_stable_status() {
         };
         let deployed = std::sync::Arc::new(BTreeMap::from([(name.clone(), unready)]));
         let context = StatusContext {
+            excluded: ExcludedNamespaces::default(),
             state,
             now: NOW,
             clients: None,

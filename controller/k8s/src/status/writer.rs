@@ -20,9 +20,11 @@ use xds_api::maille::v1::Proxy;
 use super::{GatewayContext, StatusContext, awaits_acks, desired_status};
 use crate::client::timeout::with_request_timeout;
 use crate::client::watch::{WatchedKind, api_resource};
+use crate::excluded::ExcludedNamespaces;
 use crate::gateways::deployed::DeployedGateways;
 use crate::sync::resource_index::{ResourceEntries, ResourceEntry};
 use controller_capabilities::{Audience, LimitedProxies, may_change_bypasses};
+use controller_core::util::analysis;
 use controller_core::util::telemetry::error_chain;
 use controller_model::{Kind, Mesh, MeshChange, MeshMode, ObjectKey, State};
 
@@ -75,6 +77,7 @@ pub(crate) struct StatusWriter {
     /// The result of the provisioner's latest round.
     pub(crate) deployed: watch::Receiver<Option<DeployedGateways>>,
     pub(crate) limited: watch::Receiver<Arc<LimitedProxies>>,
+    pub(crate) excluded: ExcludedNamespaces,
 }
 
 impl StatusWriter {
@@ -124,7 +127,7 @@ impl StatusWriter {
                     let state = self.states.borrow().clone();
                     let meshes = [previous.mesh(), state.mesh()];
                     let changes = previous.mesh().diff(state.mesh());
-                    if changes.iter().any(|change| affects_status(change, meshes)) {
+                    if changes.iter().any(|change| affects_status(change, meshes, &self.excluded)) {
                         return Ok(());
                     }
                     previous = state;
@@ -148,9 +151,16 @@ impl StatusWriter {
         });
         let deployed = self.deployed.borrow().clone();
         let limited = self.limited.borrow().clone();
-        // The cost depends on user-written routes, and this task also runs the Kubernetes watches.
-        let task = tokio::task::spawn_blocking(move || {
-            status_updates(&entries, &state, clients.as_deref(), &limited, deployed)
+        let excluded = self.excluded.clone();
+        let task = analysis::run_in_background(move || {
+            status_updates(
+                &entries,
+                &state,
+                clients.as_deref(),
+                &limited,
+                deployed,
+                &excluded,
+            )
         });
         let Ok(mut updates) = task.await else {
             return false;
@@ -241,6 +251,7 @@ fn status_updates(
     clients: Option<&[Proxy]>,
     limited: &LimitedProxies,
     deployed: Option<DeployedGateways>,
+    excluded: &ExcludedNamespaces,
 ) -> Vec<StatusUpdate> {
     let now = Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     let context = StatusContext {
@@ -249,6 +260,7 @@ fn status_updates(
         clients,
         audience: Audience::new(state.mesh()).with_proxies(limited),
         gateways: GatewayContext::new(state.mesh(), deployed),
+        excluded: excluded.without_proxies(state.mesh()),
     };
     let updates = entries.iter().filter_map(|(key, entry)| {
         let status = desired_status(key, entry, &context)?;
@@ -258,9 +270,9 @@ fn status_updates(
 }
 
 /// Whether a change may affect a status: an object, a link, an import or the feature level changed;
-/// or an Envoy or a proxyless gRPC app, which do not support every feature, or the only pods of a
-/// Service were added or removed.
-fn affects_status(change: &MeshChange, meshes: [&Mesh; 2]) -> bool {
+/// or an Envoy or a proxyless gRPC app, which do not support every feature, a proxy in an excluded
+/// namespace, or the only pods of a Service were added or removed.
+fn affects_status(change: &MeshChange, meshes: [&Mesh; 2], excluded: &ExcludedNamespaces) -> bool {
     match change {
         MeshChange::Object(_) | MeshChange::Links | MeshChange::Level => true,
         MeshChange::Import(service) => {
@@ -270,7 +282,12 @@ fn affects_status(change: &MeshChange, meshes: [&Mesh; 2]) -> bool {
         MeshChange::Instance(name) => {
             let [before, after] = meshes.map(|mesh| {
                 let mode = mesh.instances().get(name)?.instance.mesh();
-                matches!(mode, MeshMode::Envoy | MeshMode::Grpc).then_some(mode)
+                let matters = match mode {
+                    MeshMode::Envoy | MeshMode::Grpc => true,
+                    MeshMode::Native => excluded.contains(&name.namespace),
+                    MeshMode::None => false,
+                };
+                matters.then_some(mode)
             });
             let [old, new] = meshes.map(|mesh| {
                 let instance = mesh.instance(name)?;
@@ -341,6 +358,7 @@ mod tests {
             states: watch::channel(Arc::clone(&state)).1,
             deployed: watch::channel(None).1,
             limited: watch::channel(Arc::default()).1,
+            excluded: ExcludedNamespaces::default(),
         };
         let mut no_ops = NoOpWrites::new();
         for version in versions {
@@ -375,6 +393,7 @@ mod tests {
             states: states.subscribe(),
             deployed: watch::channel(None).1,
             limited: watch::channel(Arc::default()).1,
+            excluded: ExcludedNamespaces::default(),
         }
     }
 

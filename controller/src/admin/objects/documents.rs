@@ -242,9 +242,8 @@ impl WritePlan {
         Command::WriteObjects(self.write.clone())
     }
 
-    /// Returns the warnings about the documents, about the finalization of an upgrade, about
-    /// settings that some kinds of client do not honour as written, and about bypassed policies.
-    pub(in crate::admin) fn all_warnings(&self, before: &State, after: &Mesh) -> Vec<String> {
+    /// Returns the warnings about the documents, and about the finalization of an upgrade.
+    pub(super) fn document_warnings(&self, before: &State) -> Vec<String> {
         let mut warnings = self.warnings.clone();
         let mut puts = self.objects.iter().zip(&self.write.puts);
         let newer = puts.find(|(_, put)| before.is_finalized_by_object(put.key.kind(), &put.json));
@@ -252,6 +251,13 @@ impl WritePlan {
             let text = format!("{} {FINALIZATION_WARNING}", parsed.key);
             warnings.push(parsed.problem("", text).to_string());
         }
+        warnings
+    }
+
+    /// Returns the warnings about settings that some kinds of client do not honour as written, and
+    /// about bypassed policies.
+    pub(super) fn mesh_warnings(&self, before: &State, after: &Mesh) -> Vec<String> {
+        let mut warnings = Vec::new();
         let audience = Audience::new(after);
         for parsed in &self.objects {
             let hold = before.hold_warnings(parsed.key.kind(), parsed.object.metadata());
@@ -280,11 +286,6 @@ impl WritePlan {
         let puts = self.write.puts.iter().map(|put| &put.key);
         let deletes = self.write.deletes.iter().map(|delete| &delete.key);
         foreign::warnings(meshes, puts.chain(deletes))
-    }
-
-    /// Applies the plan to a discarded copy of the state, and returns the response.
-    pub(in crate::admin) fn dry_run(&self, state: &State, author_name: &str) -> ApplyResult {
-        state.dry_run(author_name, self.command()).1
     }
 
     /// Returns the result of an accepted write, or the gRPC status of its rejection.

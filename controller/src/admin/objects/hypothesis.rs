@@ -1,11 +1,14 @@
 //! The state that a write would lead to, whether `maille apply` or kubectl would make it.
 
+use std::sync::Arc;
+
 use jiff::Timestamp;
 use tonic::Status;
 use xds_api::maille::v1::{self as api, object_result::Outcome};
 
 use super::documents::{self, WritePlan};
 use crate::admin::Principal;
+use controller_core::util::analysis;
 use controller_model::{Command, Kind, State};
 
 /// A write that has been applied to a discarded copy of the state.
@@ -18,12 +21,18 @@ pub(in crate::admin) struct Hypothesis {
 }
 
 impl Hypothesis {
-    /// Fails if the write would be rejected.
-    pub(in crate::admin) fn new(
-        plan: &WritePlan,
-        before: &State,
+    /// Evaluates a plan in the analysis pool, and returns the plan too. Fails if the write would be
+    /// rejected.
+    pub(in crate::admin) async fn evaluate(
+        plan: WritePlan,
+        before: &Arc<State>,
         principal: &Principal,
-    ) -> Result<Self, Status> {
+    ) -> Result<(Self, WritePlan), Status> {
+        let (before, principal) = (Arc::clone(before), principal.clone());
+        analysis::run(move || Ok((Self::new(&plan, &before, &principal)?, plan))).await?
+    }
+
+    fn new(plan: &WritePlan, before: &State, principal: &Principal) -> Result<Self, Status> {
         let now = Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
         let Some(batch) = controller_k8s::predict_batch(&plan.write, before, &now) else {
             let (state, applied) = before.dry_run(principal.as_str(), plan.command());

@@ -158,7 +158,8 @@ impl WritePlan {
         if foreign.is_empty() {
             return;
         }
-        let Err(rejection) = self.dry_run(state, principal.as_str()).into_result() else {
+        let (_, applied) = state.dry_run(principal.as_str(), self.command());
+        let Err(rejection) = applied.into_result() else {
             return;
         };
         let problems = rejection.problems.iter();

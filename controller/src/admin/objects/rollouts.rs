@@ -8,9 +8,10 @@ use tonic::Status;
 use xds_api::maille::v1 as api;
 use xds_api::maille::v1::move_rollout_request::Step;
 
+use super::advice::Advice;
 use super::documents::{self, WritePlan};
 use super::hypothesis::Hypothesis;
-use super::{begin_handovers, budget, detachments};
+use super::{apply_to_copy, begin_handovers, budget};
 use crate::admin::{Principal, permissions};
 use crate::fleet::ClientsBackend;
 use controller_core::consensus::{Consensus, accepted};
@@ -102,13 +103,18 @@ impl RolloutHandler {
         let plan = self.plan(principal, files, namespace).await?;
         let viewer = principal.scoped_to(permissions::VIEW_PROXIES).await?;
         let state = self.consensus.read().await?;
-        let mut after = Hypothesis::new(&plan, &state, principal)?;
+        let (mut after, plan) = Hypothesis::evaluate(plan, &state, principal).await?;
         let index = state.mesh().index();
         let preview = self.clients.preview(after.command, index).await?;
-        after.warnings.extend(
-            self.warnings(principal, &plan, [&state, &after.state])
-                .await,
-        );
+        let meshes = [state.mesh().clone(), after.state.mesh().clone()];
+        let advice = Advice {
+            principal,
+            is_dry_run: true,
+        };
+        let written = Arc::new(after.state);
+        let warnings =
+            advice.for_apply(plan, Arc::clone(&state), |_| written, Some(&*self.clients));
+        after.warnings.extend(warnings.await);
         let response = api::PreviewResponse {
             state: Some(api::ReadState {
                 index,
@@ -120,23 +126,7 @@ impl RolloutHandler {
             preview: Some(redact(&viewer, preview)),
             traffic: None,
         };
-        Ok((response, [state.mesh().clone(), after.state.mesh().clone()]))
-    }
-
-    /// Returns the warnings of a plan that leads from `state` to `after`. They are evaluated on the
-    /// latter, because the objects may refer to each other.
-    async fn warnings(
-        &self,
-        principal: &Principal,
-        plan: &WritePlan,
-        [state, after]: [&State; 2],
-    ) -> Vec<String> {
-        let mut warnings = plan.all_warnings(state, after.mesh());
-        let written = state.mesh().with_write(&plan.write);
-        warnings.extend(detachments::warnings(principal, state.mesh(), &written).await);
-        let meshes = [state.mesh(), after.mesh()];
-        warnings.extend(plan.enforcement_warnings(meshes, &*self.clients).await);
-        warnings
+        Ok((response, meshes))
     }
 
     /// Starts a rollout.
@@ -159,18 +149,22 @@ impl RolloutHandler {
             })
         };
         let state = self.consensus.read().await?;
-        let (after, _) = state.dry_run("", plan.command());
+        let advice = Advice {
+            principal,
+            is_dry_run: false,
+        };
+        let advise = |plan: WritePlan| {
+            let before = Arc::clone(&state);
+            let after = move |plan: &WritePlan| Arc::new(before.dry_run("", plan.command()).0);
+            advice.for_apply(plan, Arc::clone(&state), after, Some(&*self.clients))
+        };
         if let Some(applied) = principal.cached_response(&state, &request.client, request.sequence)
         {
             let applied = plan.accepted(applied.clone())?;
-            return Ok(stage_response(
-                &applied,
-                self.warnings(principal, &plan, [&state, &after]).await,
-            ));
+            return Ok(stage_response(&applied, advise(plan).await));
         }
         let full_rollout = stage(write.clone(), u32::MAX, request.share);
-        let (_, dry_run) = state.dry_run(principal.as_str(), full_rollout.clone());
-        plan.accepted(dry_run)?;
+        plan.accepted(apply_to_copy(&state, principal, full_rollout.clone()).await?)?;
         let index = state.mesh().index();
         let preview = self.clients.preview(full_rollout, index).await?;
         let affected = AffectedClients::new(salt, &[preview]);
@@ -181,7 +175,7 @@ impl RolloutHandler {
         let applied = self.consensus.propose(proposal).await?;
         let mut warnings = handovers.finish(&*self.consensus).await;
         let applied = plan.accepted(applied)?;
-        warnings.extend(self.warnings(principal, &plan, [&state, &after]).await);
+        warnings.extend(advise(plan).await);
         Ok(api::StageResponse {
             stage: Some(affected.stage(through)),
             ..stage_response(&applied, warnings)
@@ -248,12 +242,20 @@ impl RolloutHandler {
         let idempotency_key = (request.client, request.sequence);
         let proposal = principal.proposal(idempotency_key, Command::MoveRollout(command));
         let applied = accepted(self.consensus.propose(proposal).await?)?;
+        let advice = Advice {
+            principal,
+            is_dry_run: false,
+        };
         let warnings = match (step, in_progress.map(Rollout::mesh)) {
             (Step::Finish, Some(staged)) => {
-                detachments::warnings(principal, state.mesh(), staged).await
+                advice
+                    .for_switch(state.mesh().clone(), staged.clone())
+                    .await
             }
             (Step::Abort, Some(staged)) => {
-                detachments::warnings(principal, staged, state.mesh()).await
+                advice
+                    .for_switch(staged.clone(), state.mesh().clone())
+                    .await
             }
             _ => Vec::new(),
         };
@@ -383,7 +385,7 @@ mod tests {
         let plan = documents::plan_puts(&[document], "").expect("the documents are valid");
         let state = TestLog::new().state;
         let (after, _) = state.dry_run("", plan.command());
-        let text = plan.all_warnings(&state, after.mesh()).join("\n");
+        let text = plan.mesh_warnings(&state, after.mesh()).join("\n");
         assert!(text.contains("selects no workloads"), "{text}");
     }
 

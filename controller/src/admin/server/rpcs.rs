@@ -22,6 +22,7 @@ use xds_api::maille::v1::{
     UnhealthyServicesRequest, UnhealthyServicesResponse, UnrevokeRequest, UnrevokeResponse,
 };
 use xds_api::maille::v1::{ProtectionsRequest, ProtectionsResponse};
+use xds_api::node::NAMESPACE_HEADER;
 
 use super::AdminService;
 use crate::admin::authority::RecordStream;
@@ -34,9 +35,11 @@ use crate::admin::permissions::{
     VIEW_CONTROLLERS, VIEW_LOADS, VIEW_PROXIES, VIEW_REVOCATIONS, VIEW_TOKENS,
 };
 use crate::admin::tap::TapResponses;
+use crate::admin::usage::RecentCalls;
 use crate::admin::{backups, protections, strict_ports, view};
 use controller_core::security::peer_ca::Role;
 use controller_core::traffic::inventory;
+use controller_core::util::analysis;
 use controller_model::kinds::fields::metadata::DEFAULT_NAMESPACE;
 use controller_model::{Kind, Name, ObjectKey};
 
@@ -213,21 +216,15 @@ impl Admin for AdminService {
         &self,
         request: Request<UnhealthyServicesRequest>,
     ) -> RpcResult<UnhealthyServicesResponse> {
-        let permission = permissions::view(Kind::Service);
         let principal = self.authenticator.authenticate(&request)?;
-        let wanted_namespace = request.into_inner().namespace;
-        let listed = if wanted_namespace.is_empty() {
-            let principal = principal.scoped_to(permission).await?;
-            let includes = move |namespace: &str| principal.can_view(namespace);
-            self.unhealthy.list(includes).await
-        } else {
-            principal
-                .require_in_namespace(&wanted_namespace, permission)
-                .await?;
-            let includes = move |namespace: &str| namespace == wanted_namespace;
-            self.unhealthy.list(includes).await
-        };
-        listed.map(Response::new)
+        let namespace = request.into_inner().namespace;
+        let permission = permissions::view(Kind::Service);
+        let includes = principal.namespace_filter(namespace, permission).await?;
+        let calls = RecentCalls::query(&*self.traffic).await;
+        self.unhealthy
+            .list(includes, calls)
+            .await
+            .map(Response::new)
     }
 
     async fn strict_ports(
@@ -244,7 +241,8 @@ impl Admin for AdminService {
                 .await?;
         }
         let state = self.consensus.state().borrow().clone();
-        strict_ports::find(state.mesh(), request).map(Response::new)
+        let found = analysis::run(move || strict_ports::find(state.mesh(), request));
+        found.await?.map(Response::new)
     }
 
     async fn protections(
@@ -259,7 +257,8 @@ impl Admin for AdminService {
             .require_in_namespace(&request.namespace, permission)
             .await?;
         let state = self.consensus.state().borrow().clone();
-        protections::find(state.mesh(), &request).map(Response::new)
+        let found = analysis::run(move || protections::find(state.mesh(), &request));
+        found.await?.map(Response::new)
     }
 
     async fn members(&self, request: Request<MembersRequest>) -> RpcResult<MembersResponse> {
@@ -455,11 +454,20 @@ impl Admin for AdminService {
         request: Request<api::EnforcementGapsRequest>,
     ) -> RpcResult<api::EnforcementGapsResponse> {
         let principal = self.authenticator.authenticate(&request)?;
-        let principal = principal.scoped_to(VIEW_PROXIES).await?;
-        let streams = self.clients.limited_proxies().await;
+        let namespace = request.metadata().get(NAMESPACE_HEADER);
+        let namespace = namespace.and_then(|value| value.to_str().ok());
+        let namespace = namespace.unwrap_or_default().to_owned();
+        let viewer = principal.scoped_to(VIEW_PROXIES).await?;
+        let is_visible = viewer.namespace_filter(namespace, VIEW_PROXIES).await?;
+        let (streams, calls) = tokio::join!(
+            self.clients.limited_proxies(),
+            RecentCalls::query(&*self.traffic)
+        );
+        let excluded = self.excluded.clone();
         let state = self.consensus.state().borrow().clone();
-        let response = enforcement::list(&state, streams, &principal);
-        Ok(Response::new(response))
+        let list =
+            move || enforcement::list(&state, streams, &excluded, &calls, &viewer, &is_visible);
+        Ok(Response::new(analysis::run(list).await?))
     }
 
     async fn await_live(&self, request: Request<AwaitLiveRequest>) -> RpcResult<AwaitLiveResponse> {
@@ -507,11 +515,8 @@ impl Admin for AdminService {
         let visibility = principal.traffic_visibility(&[&selector]).await?;
         let selector = selector.unwrap_or_default();
         let state = self.consensus.state().borrow().clone();
-        Ok(Response::new(inventory(
-            state.mesh(),
-            &selector,
-            &visibility,
-        )))
+        let listing = analysis::run(move || inventory(state.mesh(), &selector, &visibility));
+        Ok(Response::new(listing.await?))
     }
 
     async fn record_backup(

@@ -33,7 +33,11 @@ fn the_index_follows_services_workloads_and_routes() {
     let mut check = |yaml: String, expected: &[&str]| {
         log.put(&yaml).into_result().unwrap();
         index.update(log.state.mesh());
-        assert_eq!(index.list(|_| true).services, expected, "after {yaml}");
+        assert_eq!(
+            index.list(|_| true, &RecentCalls::default()).services,
+            expected,
+            "after {yaml}"
+        );
     };
     check(service("a") + &service("b"), &["shop/a", "shop/b"]);
     check(workload("one", "a"), &["shop/b"]);
@@ -71,7 +75,12 @@ fn a_response_counts_all_visible_services_and_names_the_first() {
     let services: String = (0..=MAX_NAMES).map(|n| service(&format!("s{n}"))).collect();
     log.put(&services).into_result().unwrap();
     index.update(log.state.mesh());
-    let all = index.list(|_| true);
+    let all = index.list(|_| true, &RecentCalls::default());
     assert_eq!((all.count, all.services.len()), (101, MAX_NAMES));
-    assert_eq!(index.list(|namespace| namespace == "bank").count, 0);
+    assert_eq!(
+        index
+            .list(|namespace| namespace == "bank", &RecentCalls::default())
+            .count,
+        0
+    );
 }

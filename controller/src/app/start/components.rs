@@ -33,8 +33,8 @@ use controller_core::util::health::Readiness;
 use controller_core::util::supervise::Stage;
 use controller_core::util::telemetry::Metrics;
 use controller_k8s::{
-    AccessReviewer, CertManagerSigner, Client, GatewaySupport, K8sSyncMetrics, K8sSyncer,
-    K8sTokenReviewer, NamespaceCache, ResourcePolicies,
+    AccessReviewer, CertManagerSigner, Client, ExcludedNamespaces, GatewaySupport, K8sSyncMetrics,
+    K8sSyncer, K8sTokenReviewer, NamespaceCache, ResourcePolicies,
 };
 use controller_xds::{LoadReportService, XdsServer};
 
@@ -166,6 +166,7 @@ impl AppContext {
         let injection = self.config.injection.as_ref();
         K8sSyncer::new(client.clone(), log, clients, &self.config.name, metrics)
             .with_linkerd_domain(injection.and_then(|it| it.linkerd_domain()))
+            .with_excluded(ExcludedNamespaces::new(&self.config))
     }
 
     /// Returns the sync's dependencies for Gateways, or `None` unless they are enabled.
@@ -234,6 +235,7 @@ impl AppContext {
             secrets: Arc::new(self.secrets(stage, &authority)),
             authority,
             tls,
+            excluded: ExcludedNamespaces::new(config),
         };
         let status = ClientStatusService::server(stage, authenticator.clone(), clients);
         let service = AdminService::server(stage, authenticator, backends);

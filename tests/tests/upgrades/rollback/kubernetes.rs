@@ -61,7 +61,7 @@ fn an_upgrade_is_rolled_back_and_finalized_without_loss() -> anyhow::Result<()> 
 }
 
 /// Builds images with the script of a source tree, loads them, and returns their default tag.
-async fn load_images(
+pub(crate) async fn load_images(
     cluster: &Kubernetes,
     source: PathBuf,
     binaries: &Binaries,

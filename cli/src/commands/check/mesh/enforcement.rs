@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use cli_core::cluster::{Client, Cluster};
+use tonic::{Request, Status};
 use xds_api::generated::maille::v1 as api;
+use xds_api::node::NAMESPACE_HEADER;
 
 use crate::commands::check::finding::list_names;
 use crate::commands::check::{CheckId, Finding};
@@ -17,11 +19,19 @@ const CHECKS: [CheckId; 5] = [
     CheckId::Finalization,
 ];
 
-pub(super) async fn findings(cluster: &Cluster, level: u32) -> [Finding; 5] {
+pub(super) async fn findings(
+    cluster: &Cluster,
+    namespace: Option<&str>,
+    level: u32,
+) -> [Finding; 5] {
     let call = async |mut client: Client| {
-        client
-            .enforcement_gaps(api::EnforcementGapsRequest {})
-            .await
+        let mut request = Request::new(api::EnforcementGapsRequest {});
+        if let Some(namespace) = namespace {
+            let invalid = |_| Status::invalid_argument("--namespace is not a valid name");
+            let value = namespace.parse().map_err(invalid)?;
+            request.metadata_mut().insert(NAMESPACE_HEADER, value);
+        }
+        client.enforcement_gaps(request).await
     };
     match cluster.call(call).await.map(tonic::Response::into_inner) {
         Ok(response) => [

@@ -29,6 +29,7 @@ const CHECKS: [CheckId; 7] = [
 /// feature level.
 pub(super) async fn findings(
     cluster: &Cluster,
+    namespace: Option<&str>,
     authority: Option<&api::AuthorityResponse>,
     level: u32,
     now: i64,
@@ -37,10 +38,16 @@ pub(super) async fn findings(
     let response = cluster
         .call(async |mut client| Ok(client.proxies(api::ProxiesRequest {}).await?.into_inner()))
         .await;
-    let response = match response {
+    let mut response = match response {
         Ok(response) => response,
         Err(status) => return CHECKS.map(|id| Finding::from_status(id, &status)).into(),
     };
+    if let Some(namespace) = namespace {
+        let prefix = format!("{namespace}/");
+        response
+            .proxies
+            .retain(|proxy| proxy.node.starts_with(&prefix));
+    }
     let mut findings = evaluate(&response, lifetime.unwrap_or_default(), now);
     findings.push(super::host_rules::evaluate(&response, level));
     if let Some(failed) = authority.and_then(|it| left_behind(&response, &it.trust_domain)) {

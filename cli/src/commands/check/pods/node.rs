@@ -80,7 +80,8 @@ fn unenrolled(pods: &[&Value], namespaces: &[Value], daemons: Option<&[Value]>) 
         }
         let step = pod::enrolment(it);
         let is_unfinished = step != Some(Enrolment::Enrolled) && is_selected(it, namespaces);
-        is_unfinished.then(|| format!("its step is {}", step.map_or("none", Enrolment::label)))
+        let is_late = is_unfinished && !super::readiness::is_starting(it, jiff::Timestamp::now());
+        is_late.then(|| format!("its step is {}", step.map_or("none", Enrolment::label)))
     };
     Finding::from_offenders(
         CheckId::PodsEnrolled,

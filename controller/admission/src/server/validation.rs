@@ -1,0 +1,113 @@
+//! The webhook that validates objects. The verdict needs only the object. Advice needs the mesh, so
+//! it runs in the analysis pool, and is omitted if it takes too long.
+
+use futures_util::FutureExt;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::AdmissionServer;
+use crate::inject::Injector;
+use crate::review::{AdmissionRequest, AdmissionResponse};
+use controller_core::util::analysis;
+use controller_k8s::{self as k8s, ValidationResult};
+use controller_model::State;
+
+impl AdmissionServer {
+    /// Validates an object. One that is deleted or terminating is always allowed.
+    pub(super) async fn validate(
+        &self,
+        review: &AdmissionRequest,
+        deadline: Instant,
+    ) -> AdmissionResponse {
+        let object = &review.object;
+        if object.is_null() || !object["metadata"]["deletionTimestamp"].is_null() {
+            return review.allow();
+        }
+        let state = self.mesh.state.borrow().clone();
+        let mut result = match object["kind"].as_str() {
+            Some("Ingress") => {
+                let advice = self.ingresses.warnings(object, state).map(Ok);
+                let advice = analysis::until(deadline, advice).await;
+                let warnings = advice.unwrap_or_else(|error| vec![error.warning()]);
+                return review.allow().warn(warnings);
+            }
+            Some("Namespace") => validate_namespace(&self.injector, &review.old_object, object),
+            _ => validate_resource(&review.old_object, object, &state),
+        };
+        if !result.errors.is_empty() {
+            return review.deny(result.errors.join("; ")).warn(result.warnings);
+        }
+        if let Some(subject) = result.subject {
+            let advice = subject.advise(state, &*self.mesh.proxies, &mut result.warnings);
+            if let Err(error) = analysis::until(deadline, advice).await {
+                result.warnings.push(error.warning());
+            }
+        }
+        review.allow().warn(result.warnings)
+    }
+}
+
+/// Validates a resource. An update that keeps the spec gets no advice, and may keep its errors.
+fn validate_resource(before: &Value, after: &Value, state: &State) -> ValidationResult {
+    let mut result = k8s::validate(after, state);
+    if !before.is_null() && before["spec"] == after["spec"] {
+        result.subject = None;
+        tolerate(&mut result, &k8s::validate(before, state).errors);
+    }
+    result
+}
+
+/// Denies new errors in a namespace's injection settings.
+pub(crate) fn validate_namespace(
+    injector: &Injector,
+    before: &Value,
+    after: &Value,
+) -> ValidationResult {
+    let errors = |namespace: &Value| -> Vec<String> {
+        let problems = injector.validate_namespace(&namespace["metadata"]);
+        problems.iter().map(ToString::to_string).collect()
+    };
+    let mut result = ValidationResult {
+        errors: errors(after),
+        ..ValidationResult::default()
+    };
+    tolerate(&mut result, &errors(before));
+    let ignored = injector.other_mesh_warnings(&Value::Null, &after["metadata"]);
+    result.warnings.extend(ignored);
+    result
+}
+
+/// Turns the errors that the stored object has too into warnings. The update may be unrelated.
+fn tolerate(result: &mut ValidationResult, existing: &[String]) {
+    let known = result
+        .errors
+        .extract_if(.., |error| existing.contains(error));
+    result.warnings.extend(known);
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_unchanged_spec_is_neither_analysed_nor_rejected() {
+        let policy = |timeout: &str| {
+            json!({
+                "apiVersion": "maille.dev/v1alpha1", "kind": "TrafficPolicy",
+                "metadata": {"name": "web", "namespace": "shop"},
+                "spec": {"targetRef": {"name": "web"}, "timeout": timeout},
+            })
+        };
+        let check = |before: &Value, after: &Value| {
+            let result = validate_resource(before, after, &State::default());
+            (result.errors.len(), result.subject.is_some())
+        };
+        assert_eq!(check(&Value::Null, &policy("1s")), (0, true));
+        assert_eq!(check(&policy("2s"), &policy("1s")), (0, true));
+        assert_eq!(check(&policy("1s"), &policy("1s")), (0, false));
+        assert_eq!(check(&policy("1s"), &policy("soon")), (1, false));
+        assert_eq!(check(&policy("soon"), &policy("soon")), (0, false));
+    }
+}
