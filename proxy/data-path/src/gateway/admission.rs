@@ -6,10 +6,10 @@ use super::auth::checks_of;
 use super::bindings::HostView;
 use super::client_certificate::ClientCertificate;
 use super::route_selection::SelectedRoute;
-use crate::policy::{Admission, OpenRequest, ReceivedHead, admit};
+use crate::policy::{Admission, OpenRequest, PolicySet, ReceivedHead, admit};
 use crate::rate_limit::PendingTokens;
 use crate::shared::WorkerContext;
-use http::header::HOST;
+use http::header::{HOST, TRAILER};
 use http::request::Parts;
 use proxy_core::telemetry::record::Record;
 use proxy_rules::policy::ClientAttributes;
@@ -59,6 +59,16 @@ impl EdgeAdmission {
         )?;
         let route = SelectedRoute::select(&view.virtual_hosts, head)?;
         let policies = route.policies(view, head);
+        let verified_by = of_listener.and_then(PolicySet::verifier);
+        if let Some(selected) = route.route()
+            && view
+                .claim_headers
+                .remove_forged(selected, verified_by, &mut head.headers)
+        {
+            // Some servers merge trailers into headers.
+            head.headers.remove(TRAILER);
+            body.clear_trailers();
+        }
         if !policies.is_empty() {
             let mut routes = route.destination().routes.iter();
             let selected = routes.find_map(|it| it.routes.get(route.index));

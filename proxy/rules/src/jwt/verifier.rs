@@ -3,6 +3,7 @@
 use super::cache::TokenCache;
 use super::token::{self, VerifiedToken};
 use super::{ClaimHeader, Claims, KeyRefreshQueue, TokenError, TokenSource, TrustedIssuer};
+use crate::matcher::is_same_name;
 use http::{HeaderMap, HeaderName};
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
@@ -123,14 +124,12 @@ impl JwtVerifier {
     /// Returns whether an application may read `name` as a claim header. CGI-style servers (WSGI,
     /// Rack) treat `_` as `-`, and lighttpd does so for every non-alphanumeric character.
     pub fn is_claim_header(&self, name: &str) -> bool {
-        let is_same = |(left, right): (u8, u8)| {
-            left.eq_ignore_ascii_case(&right)
-                || !(left.is_ascii_alphanumeric() || right.is_ascii_alphanumeric())
-        };
-        self.claim_headers.iter().any(|item| {
-            let header = item.header.as_str();
-            header.len() == name.len() && header.bytes().zip(name.bytes()).all(is_same)
-        })
+        self.claim_header_names()
+            .any(|header| is_same_name(header.as_str(), name))
+    }
+
+    pub(crate) fn claim_header_names(&self) -> impl Iterator<Item = &HeaderName> {
+        self.claim_headers.iter().map(|item| &item.header)
     }
 
     fn verify(

@@ -68,7 +68,7 @@ async fn tokens_work_through_a_sidecar_a_gateway_and_envoy() -> anyhow::Result<(
         provider.port().to_string().into(),
     ];
     let process = Process::start("provider", cluster.path(), Path::new("node"), &arguments)?;
-    let mut fixture = Fixture::start(cluster, &["one", "native"]).await?;
+    let mut fixture = Fixture::start(cluster, &["one", "two", "native"]).await?;
     let application = Application::start("envoy").await?;
     let plan = SidecarSpec::server(NAMESPACE, "envoy", "http", application.address());
     let _envoy = Sidecar::start(&fixture.mesh.cluster, plan.with_kind(SidecarKind::Envoy)).await?;
@@ -94,6 +94,7 @@ async fn tokens_work_through_a_sidecar_a_gateway_and_envoy() -> anyhow::Result<(
             &json!({"jwt": jwt}),
         ),
         http_route("web", &rules("one")),
+        http_route("other", &[named_rule("other", "/other", "two")]),
         route("native", &json!(rules("native"))),
         route("envoy", &json!(rules("envoy"))),
     ];
@@ -135,6 +136,28 @@ async fn tokens_work_through_a_sidecar_a_gateway_and_envoy() -> anyhow::Result<(
                 );
             }
         }
+        let seen = forged_claim(&client, "GET /").await?;
+        ensure!(seen.is_empty(), "{name} passes a forged claim: {seen}");
     }
+    let seen = forged_claim(&fixture.https, "GET /other").await?;
+    ensure!(
+        seen == "annann",
+        "an unrelated backend has lost its header: {seen}"
+    );
     Ok(())
+}
+
+/// Sends the claim header in two spellings, and returns the values that reach the application.
+async fn forged_claim(client: &EdgeClient, line: &str) -> anyhow::Result<String> {
+    let mut seen = String::new();
+    for name in ["x-client", "x_client"] {
+        let mut request = request_with_token(line, "")?;
+        request.headers_mut().insert(name, "ann".parse()?);
+        let response = client.connect().await?.send(request).await?;
+        // Envoy denies what it cannot remove.
+        if response.status != 403 {
+            seen += &response.echoed()?.header(name);
+        }
+    }
+    Ok(seen)
 }
