@@ -19,7 +19,9 @@ impl State {
         self.validate_revocation(revocation)?;
         let existing = self.mesh.revocations.get(&revocation.subject).cloned();
         let is_same = |existing: &Arc<Revocation>| {
-            existing.reason == revocation.reason && existing.expires_at == revocation.expires_at
+            existing.reason == revocation.reason
+                && existing.expires_at == revocation.expires_at
+                && existing.hosts == revocation.hosts
         };
         if !revocation.is_administrator() && existing.as_ref().is_some_and(is_same) {
             return Ok(ApplyResult::default());

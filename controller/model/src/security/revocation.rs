@@ -1,10 +1,11 @@
 //! The deny list: certificates and identities that are rejected despite a valid chain.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::Mesh;
+use crate::{Mesh, Name, State};
 
 /// An entry of the deny list.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -30,7 +31,14 @@ pub struct Revocation {
     /// Unix seconds. Set by `apply`.
     #[prost(int64, tag = "7")]
     pub revoked_at: i64,
+    /// The revoked hosts whose `Workload` has addresses. Without this list, each would become a
+    /// plaintext endpoint once its lease has expired.
+    #[prost(message, repeated, tag = "8")]
+    pub hosts: Vec<Name>,
 }
+
+/// The feature level from which a revocation lists its hosts.
+const HOSTS_LEVEL: u32 = 5;
 
 /// The deny list, by subject.
 pub(crate) type Revocations = OrdMap<String, Arc<Revocation>>;
@@ -67,7 +75,47 @@ impl Revocation {
     }
 }
 
+impl State {
+    /// Returns the `hosts` of a new revocation, including those of one that it replaces. `now` is
+    /// in Unix seconds.
+    pub fn revoked_hosts(&self, revocation: &Revocation, now: i64) -> Vec<Name> {
+        let mesh = self.mesh();
+        if mesh.level() < HOSTS_LEVEL {
+            return Vec::new();
+        }
+        let replaced = mesh.revocations.get(&revocation.subject).into_iter();
+        let mut hosts = BTreeSet::from_iter(replaced.flat_map(|earlier| earlier.hosts.clone()));
+        let instances = mesh.instances().values().map(|entry| &entry.instance);
+        let registered = instances.filter(|instance| instance.identity == revocation.subject);
+        hosts.extend(registered.map(|instance| instance.name.clone()));
+        // A stolen host may be offline.
+        for record in self.valid_certificates(now) {
+            let is_revoked = mesh.stored_identity(&record.spiffe_id) == revocation.subject
+                || hex::encode(&record.leaf_sha256) == revocation.subject;
+            if is_revoked && let Some((namespace, name)) = record.workload.split_once('/') {
+                hosts.insert(Name::new(namespace, name));
+            }
+        }
+        // A host chooses the name in its record, so that counts only in its identity's namespace:
+        // spiffe://<trust domain>/ns/<namespace>/sa/<service account>
+        let own_namespace = revocation.spiffe_id.split('/').nth(4);
+        hosts.retain(|host| {
+            let has_addresses = mesh
+                .workload(host)
+                .is_some_and(|spec| !spec.addresses.is_empty());
+            has_addresses && own_namespace == Some(&host.namespace)
+        });
+        hosts.into_iter().collect()
+    }
+}
+
 impl Mesh {
+    /// Returns whether a revocation lists this host.
+    pub(crate) fn is_revoked_host(&self, host: &Name) -> bool {
+        let mut revocations = self.revocations.values();
+        revocations.any(|revocation| revocation.hosts.contains(host))
+    }
+
     /// Returns the deny list.
     pub const fn revocations(&self) -> &Revocations {
         &self.revocations

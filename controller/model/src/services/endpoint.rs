@@ -196,6 +196,7 @@ impl Mesh {
                     },
                 }
             }
+            None if self.is_revoked_host(name) => return None,
             None => workload_endpoint(name, spec?, service_port, workload_changed)?,
         };
         // Users of a Kubernetes namespace must not be able to route clients to the clients' own

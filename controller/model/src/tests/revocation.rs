@@ -36,6 +36,8 @@ fn issue(log: &mut TestLog, renewed: &[u8]) -> ApplyResult {
         spiffe_id: WEB.to_owned(),
         serial: "0c".to_owned(),
         not_after: i64::MAX,
+        workload: "default/web-1".to_owned(),
+        leaf_sha256: vec![0x0c; 32].into(),
         ..IssuanceRecord::default()
     };
     log.run(Command::Issue(Issue {
@@ -198,4 +200,38 @@ fn invalid_and_excess_revocations_are_rejected() {
     }
     let one_more = log.run(Command::Revoke(identity(WEB)));
     assert_eq!(code(&one_more), Some(RejectionCode::Exhausted));
+}
+
+#[test]
+fn a_revoked_host_is_no_plaintext_endpoint_from_level_5() {
+    let workload = |name: &str| {
+        format!(
+            "---\n{{apiVersion: maille.dev/v1alpha1, kind: Workload, metadata: {{name: {name}, \
+             labels: {{app: web}}}}, spec: {{addresses: [192.0.2.1], \
+             ports: [{{name: http, port: 8080}}]}}}}\n"
+        )
+    };
+    let endpoints = |log: &TestLog| {
+        let found = log.state.mesh().endpoints(&Name::new("default", "web"), 80);
+        Vec::from_iter(found.into_iter().map(|endpoint| endpoint.name.name))
+    };
+    let both = ["unmeshed", "web-1"];
+    for (level, mut revocation, expected) in [
+        (5, identity(WEB), &both[..1]),
+        (5, certificate(0x0c, i64::MAX), &both[..1]),
+        (5, certificate(7, i64::MAX), &both),
+        (4, identity(WEB), &both),
+    ] {
+        let mut log = TestLog::new();
+        log.set_level(level);
+        let objects = service("web") + &both.map(workload).concat();
+        log.put(&objects).into_result().unwrap();
+        issue(&mut log, &[]).into_result().unwrap();
+        revocation.hosts = log.state.revoked_hosts(&revocation, 0);
+        let subject = revocation.subject.clone();
+        log.run(Command::Revoke(revocation)).into_result().unwrap();
+        assert_eq!(endpoints(&log), expected, "{subject} at level {level}");
+        log.run(Command::Unrevoke(Unrevoke { subject }));
+        assert_eq!(endpoints(&log), both);
+    }
 }

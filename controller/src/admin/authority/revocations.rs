@@ -103,6 +103,7 @@ impl RevocationHandler {
             ));
         }
         requested.reason = request.reason.trim().to_owned();
+        requested.hosts = state.revoked_hosts(&requested, now());
         let idempotency_key = (request.client, request.sequence);
         let proposal = principal.proposal(idempotency_key, Command::Revoke(requested.clone()));
         let index = accepted(self.consensus.propose(proposal).await?)?.index;
