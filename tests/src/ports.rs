@@ -88,7 +88,7 @@ mod tests {
     fn a_udp_socket_is_found_without_binding_its_port() {
         let address = free();
         assert!(!has_udp_socket(address.port()));
-        let _socket = std::net::UdpSocket::bind(address).unwrap();
+        let _socket = std::net::UdpSocket::bind(address).expect("the port is free");
         assert!(has_udp_socket(address.port()));
     }
 }
