@@ -168,11 +168,13 @@ spec:
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           env:
+            {{- if or .Values.env .Values.hostNetwork .Values.storage.existingClaim }}
             # The controller's name. With hostNetwork, the hostname differs from the pod's name.
             - name: POD_NAME
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            {{- end }}
             # Not in the ConfigMap, which the older controllers of a rolling update read too.
             - name: MAILLE_EXCLUDED_NAMESPACES
               value: {{ include "maille.excludedNames" . }}
