@@ -160,7 +160,7 @@ async fn an_invitation_works_once_and_peering_is_not_transitive() -> anyhow::Res
     await_status(north.import, 200).await?;
     west.scale_to_zero().await?;
     await_status(west.service, 200).await?;
-    west.await_text("check", "every Service port has a healthy endpoint")
+    west.await_text("check", "every Service port in use has a healthy endpoint")
         .await?;
     north.await_text("check", "shop/web.clusterset").await?;
     north
