@@ -30,7 +30,7 @@ pub struct Review {
     pub findings: Vec<Finding>,
     /// The rest of the review, if it depends on the connected proxies. Listing those queries every
     /// controller, so it is left to the caller.
-    pub gaps: Option<GapReview>,
+    pub gaps: Option<Box<GapReview>>,
 }
 
 /// Compares a mesh before and after a change.
@@ -49,7 +49,7 @@ impl Change<'_> {
         findings.extend(access::find(self));
         Review {
             findings,
-            gaps: GapReview::new(self),
+            gaps: GapReview::new(self).map(Box::new),
         }
     }
 }

@@ -115,7 +115,7 @@ impl MeshObjects {
         plan.authorize(principal).await?;
         let local = self.consensus.state().borrow().clone();
         plan.authorize_effects(principal, &local).await?;
-        let mut handovers = OpenHandovers::default();
+        let mut handovers = Vec::new();
         let applied = if dry_run {
             let state = self.consensus.read().await?;
             // Nothing takes effect, so report the index at which it was evaluated.
@@ -131,26 +131,33 @@ impl MeshObjects {
             {
                 prefetch_keys(&*self.consensus, principal.as_str(), plan.command()).await;
             }
-            if let Some(clients) = &self.clients {
-                handovers = begin_handovers(&*self.consensus, &**clients, &plan.command()).await?;
-            }
-            self.commit(plan, principal, idempotency_key).await?
+            self.commit(plan, principal, idempotency_key, &mut handovers)
+                .await?
         };
-        let warnings = handovers.finish(&*self.consensus, applied.index).await;
+        let mut warnings = Vec::new();
+        for open in handovers {
+            // Only the last plan describes the write.
+            warnings = open.finish(&*self.consensus, applied.index).await;
+        }
         Ok((plan.accepted(applied)?, warnings))
     }
 
-    /// Commits an authorized plan. If the term of a provisional authentication has ended, checks
-    /// the caller again, because a later leader may have committed a revocation.
+    /// Commits an authorized plan, and adds the handovers that it has begun to `handovers`.
+    ///
+    /// If the term of a provisional authentication has ended, checks the caller and plans again,
+    /// because a later leader may have committed a revocation or a policy.
     async fn commit(
         &self,
         plan: &WritePlan,
         principal: &Principal,
         idempotency_key: (String, u64),
+        handovers: &mut Vec<OpenHandovers>,
     ) -> Result<ApplyResult, Status> {
         let proposal = || principal.proposal(idempotency_key.clone(), plan.command());
         if let Some(provisional) = principal.provisional() {
-            let proposing = self.consensus.propose_in_term(provisional.term, proposal());
+            let proposal = proposal();
+            handovers.push(self.prepare_servers(&proposal.command).await?);
+            let proposing = self.consensus.propose_in_term(provisional.term, proposal);
             if let Some(applied) = proposing.await? {
                 return Ok(applied);
             }
@@ -159,7 +166,16 @@ impl MeshObjects {
             plan.authorize(&current).await?;
             plan.authorize_effects(&current, &state).await?;
         }
-        Ok(self.consensus.propose(proposal()).await?)
+        let proposal = proposal();
+        handovers.push(self.prepare_servers(&proposal.command).await?);
+        Ok(self.consensus.propose(proposal).await?)
+    }
+
+    async fn prepare_servers(&self, command: &Command) -> Result<OpenHandovers, ConsensusError> {
+        match &self.clients {
+            Some(clients) => begin_handovers(&*self.consensus, &**clients, command).await,
+            None => Ok(OpenHandovers::default()),
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Writes a change within the [handovers](controller_model::policies::handover) that it needs.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all, try_join_all};
@@ -14,10 +15,12 @@ use super::{Consensus, ConsensusError};
 use crate::util::analysis::BlockingPool;
 use crate::util::clock::now_millis;
 use controller_model::policies::handover::{Handover, HandoverPlan};
-use controller_model::{Command, Name, Proposal};
+use controller_model::{Command, Name, Proposal, State};
 
 /// How long a change waits for the servers' ACKs, which normally take milliseconds.
 const ACK_TIMEOUT: Duration = Duration::from_secs(2);
+/// A follower normally applies a write within one heartbeat of the leader.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Each poll queries every controller for its clients.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Envoy ACKs a listener before its workers use it.
@@ -36,7 +39,8 @@ static PLANNING: BlockingPool = BlockingPool::new(2);
 pub struct OpenHandovers {
     handovers: Vec<Handover>,
     warnings: Vec<String>,
-    plan: Option<HandoverPlan>,
+    /// Boxed, because every write moves this value, and few have a plan.
+    plan: Option<Box<HandoverPlan>>,
     /// The nodes whose ACKs the change waits for.
     awaited: BTreeSet<String>,
 }
@@ -44,15 +48,18 @@ pub struct OpenHandovers {
 impl OpenHandovers {
     /// Sends the policies to the servers that will need them after `command`. Call
     /// [`Self::await_servers`] before writing it.
+    ///
+    /// The plan uses the local state, so the caller must have made a linearizable read, or must
+    /// write only in its current term as the leader.
     pub async fn begin(
         consensus: &dyn Consensus,
         command: &Command,
     ) -> Result<Self, ConsensusError> {
-        let (mut open, local) = (Self::default(), consensus.state().borrow().clone());
-        if !local.mesh().may_need_handover(command) {
+        let mut open = Self::default();
+        let state = consensus.state().borrow().clone();
+        if !state.mesh().may_need_handover(command) {
             return Ok(open);
         }
-        let state = consensus.read().await?;
         let command = command.clone();
         let planning = PLANNING.run(move || (HandoverPlan::new(&state, command), state));
         let (mut plan, state) = planning.await.map_err(|error| {
@@ -83,7 +90,7 @@ impl OpenHandovers {
             let workloads = workloads.filter(|it| state.mesh().withheld_ports(it).is_empty());
             open.awaited.extend(workloads.map(|it| it.to_string()));
         }
-        open.plan = Some(plan);
+        open.plan = Some(Box::new(plan));
         Ok(open)
     }
 
@@ -154,7 +161,7 @@ impl OpenHandovers {
     /// author.
     pub async fn finish(mut self, consensus: &dyn Consensus, index: u64) -> Vec<String> {
         if let Some(plan) = self.plan.take().filter(|plan| !plan.is_exact(index))
-            && let Ok(written) = consensus.read().await
+            && let Some(written) = state_at(consensus, index).await
         {
             let comparing = PLANNING.run(move || plan.unplanned_policies(written.mesh()));
             let unplanned = comparing.await.unwrap_or_default();
@@ -173,6 +180,17 @@ impl OpenHandovers {
         }
         self.warnings
     }
+}
+
+/// Returns the local state once it has reached a mesh index, or `None` if this controller lags.
+async fn state_at(consensus: &dyn Consensus, index: u64) -> Option<Arc<State>> {
+    let mut states = consensus.state();
+    let reached = states.wait_for(|state| state.mesh().index() >= index);
+    let state = tokio::time::timeout(APPLY_TIMEOUT, reached)
+        .await
+        .ok()?
+        .ok()?;
+    Some(Arc::clone(&state))
 }
 
 /// Returns the proxies, once those of `nodes` have ACKed `index` or the timeout has expired.

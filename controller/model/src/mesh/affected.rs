@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::kinds::WorkloadSelection;
+use crate::kinds::{Object, WorkloadSelection, WorkloadSpec};
 use crate::peering::import_name;
 use crate::policies::egress::service_name;
 use crate::policies::server_policy::ServerPolicy;
@@ -15,7 +15,7 @@ pub struct Affected {
     pub changes: Vec<MeshChange>,
     /// The objects that differ.
     pub objects: BTreeSet<ObjectKey>,
-    /// The instances and `Workload`s that differ in more than their health.
+    /// The instances and `Workload`s that differ in their labels, addresses, ports or identity.
     pub workloads: BTreeSet<Name>,
     /// The server policies that differ, or whose route or Services do.
     pub policies: BTreeSet<ObjectKey>,
@@ -109,7 +109,15 @@ impl Affected {
             MeshChange::Object(key) => {
                 let name = &key.name;
                 match key.kind() {
-                    Kind::Workload => self.workloads.extend([name.clone()]),
+                    Kind::Workload => {
+                        let [old, new] = meshes.map(|mesh| mesh.workloads().get(name));
+                        if !old
+                            .zip(new)
+                            .is_some_and(|(old, new)| is_same_host(&old.object, &new.object))
+                        {
+                            self.workloads.insert(name.clone());
+                        }
+                    }
                     Kind::Service if has_same_servers(meshes, name) => {}
                     Kind::Service | Kind::ServiceExport => {
                         self.services.extend([name.clone(), import_name(name)]);
@@ -177,6 +185,23 @@ fn has_same_servers(meshes: [&Mesh; 2], service: &Name) -> bool {
         ))
     });
     old == new
+}
+
+/// Returns whether two versions of a `Workload` have the same Services and policies.
+fn is_same_host(old: &Object<WorkloadSpec>, new: &Object<WorkloadSpec>) -> bool {
+    let WorkloadSpec {
+        addresses,
+        ports,
+        service_account,
+        locality: _,
+        upstreams: _,
+        access_log: _,
+        scope: _,
+    } = &old.spec;
+    old.metadata.labels == new.metadata.labels
+        && *addresses == new.spec.addresses
+        && *ports == new.spec.ports
+        && *service_account == new.spec.service_account
 }
 
 /// Returns whether two versions of an instance have the same Services and policies.

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use xds_api::node::{PROTECTION_LEVEL, REVIEW_LEVEL};
 
 use super::{Assignment, Handover, Stage, WorkloadPort};
-use crate::command::StageObjects;
-use crate::kinds::PortRef;
+use crate::command::{PutObject, StageObjects};
+use crate::kinds::{Object, PortRef, WorkloadSpec};
 use crate::policies::extension::WorkloadPolicies;
 use crate::policies::hops::ServicePortName;
 use crate::policies::server_policy::ServerPolicy;
@@ -50,6 +50,19 @@ impl Command {
 impl Mesh {
     /// Returns whether a command may need a handover. This is cheap, and false for most commands.
     pub fn may_need_handover(&self, command: &Command) -> bool {
+        let is_guarded = |name: &Name| {
+            self.level() >= PROTECTION_LEVEL && self.has_server_policies(&name.namespace)
+        };
+        if let Command::WriteObjects(write) = command
+            && write.deletes.is_empty()
+        {
+            return write.puts.iter().any(|put| {
+                put.key.kind().directs_traffic()
+                    && is_guarded(&put.key.name)
+                    && self.may_move_traffic(put)
+            });
+        }
+
         let mut names = Vec::from_iter(command.traffic_objects().map(|key| &key.name));
         if let Command::Observe(batch) = command {
             let pods = batch.pods.iter().map(|pod| (&pod.name, Some(pod)));
@@ -59,10 +72,28 @@ impl Mesh {
                 .filter(|(name, pod)| self.moves_pod(name, *pod));
             names.extend(moving.map(|(name, _)| name));
         }
-        self.level() >= PROTECTION_LEVEL
-            && names
-                .iter()
-                .any(|name| self.has_server_policies(&name.namespace))
+        names.into_iter().any(is_guarded)
+    }
+
+    /// Returns whether a new version of an object may change the policies of an existing server.
+    fn may_move_traffic(&self, put: &PutObject) -> bool {
+        if self
+            .stored(&put.key)
+            .is_some_and(|stored| **stored.json == *put.json)
+        {
+            return false;
+        }
+        if put.key.kind() != Kind::Workload {
+            return true;
+        }
+        let Some(old) = self.workloads().get(&put.key.name) else {
+            // A new workload gets its policies with its first configuration.
+            return self.instance(&put.key.name).is_some();
+        };
+        !Object::<WorkloadSpec>::from_json(&put.json).is_ok_and(|new| {
+            new.metadata.labels == old.object.metadata.labels
+                && new.spec.ports == old.object.spec.ports
+        })
     }
 
     /// Returns whether a new version of an instance, or its deletion, may change the Services of a

@@ -222,6 +222,42 @@ fn a_withheld_port_is_no_endpoint_and_survives_a_snapshot() {
 }
 
 #[test]
+fn a_write_is_planned_only_if_it_can_move_traffic() {
+    let named = service("web").replace("8080", "http");
+    let workload = |name: &str, app: &str, spec: &str| {
+        relabel(name, app).replace("spec: {}", &format!("spec: {{{spec}}}"))
+    };
+    let port = "ports: [{name: http, port: 9090}]";
+    let mut log = log_with(&(policy(TARGET) + &workload("host", "web", port)));
+    log.put(&named).into_result().unwrap();
+    for (change, is_needed) in [
+        (named.clone(), false),
+        (switch(), true),
+        (workload("new", "web", port), false),
+        (workload("next", "web", port), true),
+        (workload("host", "next", port), true),
+        (workload("host", "web", &port.replace("9090", "9091")), true),
+        (
+            workload("host", "web", &format!("{port}, addresses: [10.0.0.9]")),
+            false,
+        ),
+        (
+            workload("host", "web", &format!("{port}, serviceAccount: other")),
+            false,
+        ),
+    ] {
+        let command = puts(&change);
+        assert_eq!(
+            log.state.mesh().may_need_handover(&command),
+            is_needed,
+            "{change}"
+        );
+        let plan = HandoverPlan::new(&log.state, command);
+        assert_eq!(!plan.handovers.is_empty(), is_needed, "{change}");
+    }
+}
+
+#[test]
 fn two_changes_that_only_together_move_a_policy_are_reported() {
     let mut log =
         log_with(&(policy(&format!("{TARGET}, routedBackends: Enforce")) + &service("idle")));
