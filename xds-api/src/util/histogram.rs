@@ -22,8 +22,15 @@ impl LatencyHistogram {
 
     /// Adds the counts of another histogram.
     pub fn merge(&mut self, other: &Self) {
+        // Both are sorted and have mostly the same buckets, so the next position is usually right.
+        let mut next = 0;
         for (&bucket, &count) in other.buckets.iter().zip(&other.counts) {
-            self.add(bucket, count);
+            if self.buckets.get(next) == Some(&bucket) {
+                self.counts[next] = self.counts[next].saturating_add(count);
+            } else {
+                next = add_sparse(&mut self.buckets, &mut self.counts, bucket, count);
+            }
+            next += 1;
         }
     }
 
@@ -63,15 +70,20 @@ impl LatencyHistogram {
     }
 }
 
-/// Adds to the count of `key`, in parallel lists that are sorted by key.
-pub(crate) fn add_sparse(keys: &mut Vec<u32>, counts: &mut Vec<u64>, key: u32, count: u64) {
-    match keys.binary_search(&key) {
-        Ok(index) => counts[index] = counts[index].saturating_add(count),
-        Err(index) => {
-            keys.insert(index, key);
-            counts.insert(index, count);
-        }
-    }
+/// Adds to the count of `key`, in parallel lists that are sorted by key. Returns its position.
+pub(crate) fn add_sparse(
+    keys: &mut Vec<u32>,
+    counts: &mut Vec<u64>,
+    key: u32,
+    count: u64,
+) -> usize {
+    let index = keys.binary_search(&key).unwrap_or_else(|index| {
+        keys.insert(index, key);
+        counts.insert(index, 0);
+        index
+    });
+    counts[index] = counts[index].saturating_add(count);
+    index
 }
 
 fn bucket_of(micros: u64) -> u32 {

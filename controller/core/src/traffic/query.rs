@@ -105,6 +105,7 @@ impl<'a> Query<'a> {
         let Some(window) = window.filter(|_| !selected.is_empty()) else {
             return;
         };
+        let mut stats = TrafficStats::default();
         for slot in history.slots() {
             let is_in_window = slot.end > window.start;
             let mut points = self.overlaps(slot).peekable();
@@ -112,14 +113,15 @@ impl<'a> Query<'a> {
                 continue;
             }
             let mut in_slot = TrafficStats::default();
-            for (id, mut stats) in slot.samples() {
+            for (id, encoded) in slot.encoded_samples() {
                 let Some(selected) = selected.get_mut(&id) else {
                     continue;
                 };
+                encoded.decode_into(&mut stats);
                 if window.current != Some(slot.end) {
                     stats.take_gauges();
                 }
-                let stats = take_share(stats, selected.share);
+                stats = take_share(stats, selected.share);
                 if points.peek().is_some() {
                     in_slot.merge(&stats);
                 }

@@ -1,5 +1,6 @@
 //! Adds up a query's rows and timeline, over workloads and over controllers.
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
@@ -40,8 +41,8 @@ impl TrafficTotals {
 
     /// Adds the result of a controller.
     pub fn add_response(&mut self, response: TrafficResponse) {
-        for mut row in response.rows {
-            self.add_row(row.flow.take().unwrap_or_default(), &row);
+        for row in response.rows {
+            self.add_row(row);
         }
         response
             .timeline
@@ -77,12 +78,12 @@ impl TrafficTotals {
     ) {
         if stats != TrafficStats::default() {
             let row = TrafficRow {
-                flow: None,
+                flow: Some(flow),
                 stats: Some(stats),
                 measured_millis: measured.unsigned_abs(),
                 errors_since: errors_since.unwrap_or(0),
             };
-            self.add_row(flow, &row);
+            self.add_row(row);
         }
     }
 
@@ -100,21 +101,22 @@ impl TrafficTotals {
         });
     }
 
-    fn add_row(&mut self, flow: Flow, row: &TrafficRow) {
+    fn add_row(&mut self, mut row: TrafficRow) {
         // One row beyond the limit is enough to fail.
         let rows = &mut self.response.rows;
         if rows.len() > MAX_ROWS {
             return;
         }
-        let position = self.positions.entry(flow.encode_to_vec());
-        let position = *position.or_insert_with(|| {
-            rows.push(TrafficRow {
-                flow: Some(flow),
-                ..TrafficRow::default()
-            });
-            rows.len() - 1
-        });
-        rows[position].merge(row);
+        match self
+            .positions
+            .entry(row.flow.get_or_insert_default().encode_to_vec())
+        {
+            Entry::Occupied(position) => rows[*position.get()].merge(&row),
+            Entry::Vacant(position) => {
+                position.insert(rows.len());
+                rows.push(row);
+            }
+        }
     }
 
     fn add_point(&mut self, point: &TrafficPoint) {
