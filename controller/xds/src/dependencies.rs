@@ -6,7 +6,7 @@ use std::sync::Arc;
 use xds_api::type_url::TypeUrl;
 
 use super::cache::with_prefix;
-use super::invalidation::NamePattern;
+use super::invalidation::{AffectedNames, NamePattern};
 use super::translate::ResourceRef;
 
 /// A reachable resource.
@@ -47,8 +47,11 @@ impl DependencyGraph {
 
     /// Returns the approximate memory use in bytes, excluding the name strings.
     pub(crate) fn size(&self) -> usize {
-        let nodes: usize = self.nodes.iter().map(BTreeMap::len).sum();
-        nodes * size_of::<(Arc<str>, GraphNode)>()
+        self.len() * size_of::<(Arc<str>, GraphNode)>()
+    }
+
+    fn len(&self) -> usize {
+        self.nodes.iter().map(BTreeMap::len).sum()
     }
 
     pub(crate) fn names(&self, kind: TypeUrl) -> impl Iterator<Item = &Arc<str>> {
@@ -116,8 +119,23 @@ impl DependencyGraph {
         old.iter().for_each(|next| self.release(next, changed));
     }
 
+    /// Returns the reachable resources that a change may affect. It visits the smaller of the two,
+    /// because every stream gets the batch of all pods that changed during an outage.
+    pub(crate) fn affected_by(&self, change: &AffectedNames<'_>) -> Vec<ResourceRef> {
+        if change.pattern_count() > self.len() {
+            self.all()
+                .filter(|(kind, name)| change.contains(*kind, name))
+                .collect()
+        } else {
+            change
+                .names()
+                .flat_map(|pattern| self.matching(pattern))
+                .collect()
+        }
+    }
+
     /// Returns the reachable resources that match a pattern.
-    pub(crate) fn matching<'a>(
+    fn matching<'a>(
         &'a self,
         (kind, pattern): &'a (TypeUrl, NamePattern),
     ) -> impl Iterator<Item = ResourceRef> + 'a {

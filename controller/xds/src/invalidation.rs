@@ -1,118 +1,22 @@
 //! Cache invalidation: maps a mesh change to the resources that it may affect. Invalidating too
 //! much is harmless, because versions are content hashes. Invalidating too little is a bug.
 
+mod key;
+mod change_set;
 mod gateways;
 mod peering;
 mod rate_limits;
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
-use std::sync::{Arc, OnceLock};
 
-use xds_api::type_url::TypeUrl;
-
-use super::names::{self, GatewayResource, ListenerName};
-use super::scope::Dialect;
+pub(crate) use self::change_set::{AffectedNames, ChangeSet};
+pub use self::key::InvalidationKey;
+pub(crate) use self::key::NamePattern;
 use super::translate::envoy_filters_in_use;
 use controller_model::policies::egress::external_name;
 use controller_model::{
     Affected, Instance, Kind, Mesh, MeshChange, Name, ObjectKey, Rollout, in_namespace,
 };
-
-/// A group of resources that are built from the same inputs.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum InvalidationKey {
-    /// A service's clusters, its `host/…` listener and its named listeners.
-    Service(Name),
-    /// The listeners at a virtual address.
-    Address(IpAddr),
-    /// The resources addressed by the IP of a pod or a host in this namespace.
-    Pod(String, IpAddr),
-    /// A service's routes.
-    Routes(Name),
-    /// A service's endpoints.
-    Endpoints(Name),
-    /// A workload's `in/…` listener, and its Envoy- or gRPC-specific resources.
-    Workload(Name),
-    /// A Gateway's listener.
-    Gateway(Name),
-    /// All shards of a Gateway's routes.
-    GatewayRoutes(Name),
-    /// One shard of a Gateway's routes.
-    GatewayShard(Name, u8),
-    /// The trust roots.
-    TrustRoots,
-    /// The listeners with which Envoys refuse the cluster IPs outside their scope.
-    ClusterIps,
-}
-
-/// Matches resource names of one type.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum NamePattern {
-    Exact(String),
-    Prefix(String),
-}
-
-impl InvalidationKey {
-    /// Returns the patterns of this key's resources in a dialect, by type.
-    pub(crate) fn names(&self, dialect: Dialect) -> Vec<(TypeUrl, NamePattern)> {
-        use TypeUrl::{Cluster, Endpoints, Extension, Listener, Route, Secret};
-        let prefix = |kind, prefix: String| (kind, NamePattern::Prefix(prefix));
-        let exact = |kind, name: Arc<str>| (kind, NamePattern::Exact(name.to_string()));
-        match self {
-            Self::Service(service) => vec![
-                prefix(Cluster, names::service_prefix(service)),
-                exact(Listener, ListenerName::Host(service.clone()).resource()),
-                prefix(Listener, names::port_prefix(service)),
-                prefix(Listener, names::target_prefix(service)),
-            ],
-            Self::Address(address) => vec![prefix(Listener, names::address_prefix(*address))],
-            Self::Pod(namespace, address) => vec![
-                prefix(Listener, names::address_prefix(*address)),
-                prefix(Route, names::pod_prefix(namespace, *address)),
-                prefix(Cluster, names::pod_prefix(namespace, *address)),
-                prefix(Endpoints, names::pod_prefix(namespace, *address)),
-            ],
-            Self::Routes(service) => vec![
-                prefix(Route, names::service_prefix(service)),
-                prefix(Extension, names::split_prefix(service)),
-            ],
-            Self::Endpoints(service) => {
-                let peers = match dialect {
-                    // For gRPC, a service's expected peer identities are in its clusters.
-                    Dialect::Grpc => prefix(Cluster, names::service_prefix(service)),
-                    _ => exact(Secret, names::peers_secret(service)),
-                };
-                vec![prefix(Endpoints, names::service_prefix(service)), peers]
-            }
-            Self::Workload(name) => vec![
-                exact(Listener, ListenerName::Inbound(name.clone()).resource()),
-                exact(Listener, ListenerName::Outbound(name.clone()).resource()),
-                prefix(Listener, format!("up/{name}/")),
-                prefix(Listener, format!("serve/{name}/")),
-                prefix(Cluster, format!("app/{name}:")),
-                prefix(Extension, format!("authz/{name}:")),
-                prefix(Extension, format!("limit/{name}:")),
-                prefix(Secret, format!("callers/{name}:")),
-            ],
-            Self::Gateway(name) => vec![exact(Listener, GatewayResource::listener(name))],
-            Self::GatewayRoutes(name) => vec![prefix(Route, GatewayResource::shard_prefix(name))],
-            Self::GatewayShard(name, shard) => {
-                vec![exact(Route, GatewayResource::shard(name, *shard))]
-            }
-            Self::TrustRoots => vec![
-                prefix(Secret, names::roots_secret("").to_string()),
-                prefix(Secret, "peers/".to_owned()),
-                prefix(Secret, "callers/".to_owned()),
-            ],
-            Self::ClusterIps if dialect == Dialect::Envoy => vec![
-                prefix(Listener, "outbound/".to_owned()),
-                prefix(Listener, "up/".to_owned()),
-            ],
-            Self::ClusterIps => Vec::new(),
-        }
-    }
-}
 
 type Keys = BTreeSet<InvalidationKey>;
 
@@ -159,106 +63,6 @@ impl Invalidation {
             | InvalidationKey::GatewayShard(..)
             | InvalidationKey::TrustRoots
             | InvalidationKey::ClusterIps => false,
-        })
-    }
-}
-
-type PatternsByType = Vec<(TypeUrl, NamePattern)>;
-
-/// One change's invalidation, with name patterns that are computed once and shared by all streams.
-#[derive(Debug)]
-pub(crate) struct ChangeSet {
-    invalidation: Invalidation,
-    names: [OnceLock<AffectedIndex>; Dialect::ALL.len()],
-}
-
-/// A change's patterns for one dialect, split by audience.
-#[derive(Debug, Default)]
-struct AffectedIndex {
-    shared: PatternsByType,
-    /// The affected workloads. Only one client receives a workload's resources, so it computes
-    /// those patterns itself.
-    workloads: BTreeSet<Name>,
-}
-
-/// The patterns of a change that may affect one client.
-#[derive(Debug)]
-pub(crate) struct AffectedNames<'a> {
-    shared: &'a [(TypeUrl, NamePattern)],
-    workload: PatternsByType,
-}
-
-impl AffectedNames<'_> {
-    /// Returns whether the change affects the client's own workload.
-    pub(crate) fn includes_workload(&self) -> bool {
-        !self.workload.is_empty()
-    }
-
-    /// Iterates over all patterns, with their types.
-    pub(crate) fn names(&self) -> impl Iterator<Item = &(TypeUrl, NamePattern)> {
-        self.shared.iter().chain(&self.workload)
-    }
-}
-
-impl ChangeSet {
-    pub(crate) fn new(invalidation: Invalidation) -> Self {
-        Self {
-            invalidation,
-            names: Default::default(),
-        }
-    }
-
-    pub(crate) fn invalidation(&self) -> &Invalidation {
-        &self.invalidation
-    }
-
-    /// Returns the number of keys, as a measure of memory use.
-    pub(crate) fn key_count(&self) -> usize {
-        match &self.invalidation {
-            Invalidation::All => 0,
-            Invalidation::Keys(keys) => keys.len(),
-        }
-    }
-
-    /// Returns whether the change may affect one resource.
-    pub(crate) fn affects(&self, dialect: Dialect, kind: TypeUrl, name: &str) -> bool {
-        let Invalidation::Keys(keys) = &self.invalidation else {
-            return true;
-        };
-        let mut patterns = keys.iter().flat_map(|key| key.names(dialect));
-        patterns.any(|(affected, pattern)| {
-            affected == kind
-                && match pattern {
-                    NamePattern::Exact(exact) => name == exact,
-                    NamePattern::Prefix(prefix) => name.starts_with(&prefix),
-                }
-        })
-    }
-
-    /// Returns the patterns that may affect `workload`'s client, or `None` if everything may.
-    pub(crate) fn affected_names(
-        &self,
-        dialect: Dialect,
-        workload: &Name,
-    ) -> Option<AffectedNames<'_>> {
-        let Invalidation::Keys(keys) = &self.invalidation else {
-            return None;
-        };
-        let index = self.names[dialect as usize].get_or_init(|| {
-            let mut index = AffectedIndex::default();
-            for key in keys {
-                match key {
-                    InvalidationKey::Workload(owner) => drop(index.workloads.insert(owner.clone())),
-                    _ => index.shared.extend(key.names(dialect)),
-                }
-            }
-            index
-        });
-        let affected = index.workloads.get(workload);
-        let names = affected.map(|name| InvalidationKey::Workload(name.clone()).names(dialect));
-        Some(AffectedNames {
-            shared: &index.shared,
-            workload: names.unwrap_or_default(),
         })
     }
 }
@@ -595,7 +399,11 @@ fn add_namespace_workloads(meshes: &[&Mesh; 2], namespace: &str, keys: &mut Keys
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use xds_api::type_url::TypeUrl;
+
     use super::*;
+    use crate::names::ListenerName;
+    use crate::scope::Dialect;
 
     #[test]
     fn a_listener_changes_only_if_it_is_invalidated_and_has_the_policies_of_the_model() {

@@ -343,8 +343,7 @@ impl Session {
             });
         let (links, is_workload_affected): (Vec<ResourceRef>, bool) = match changes {
             Some(changes) => {
-                let names = changes.iter().flat_map(|item| item.names());
-                let links = names.flat_map(|item| self.graph.matching(item));
+                let links = changes.iter().flat_map(|item| self.graph.affected_by(item));
                 (
                     links.collect(),
                     changes.iter().any(|item| item.includes_workload()),
