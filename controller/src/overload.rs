@@ -16,6 +16,7 @@ use xds_api::runtime::memory;
 
 use controller_core::registration::Leases;
 use controller_core::traffic::Traffic;
+use controller_core::util::backlog::BACKLOG;
 use controller_core::util::supervise::Stage;
 use controller_core::util::telemetry::Metrics;
 use controller_xds::{LoadReportService, XdsServer};
@@ -39,7 +40,7 @@ impl OverloadGuard {
     /// Runs until the stage stops. Returns a watch of the latest sample.
     pub(crate) fn start(self, stage: &Stage, metrics: &Metrics) -> watch::Receiver<MemoryStatus> {
         let (sender, statuses) = watch::channel(MemoryStatus::default());
-        let gauges = MemoryGauges::register(metrics);
+        let gauges = OverloadGauges::register(metrics);
         stage.spawn_until_stopped("overload guard", async move {
             let mut policy = OverloadPolicy::default();
             loop {
@@ -76,8 +77,8 @@ impl OverloadGuard {
                 .stream_limit
                 .is_some_and(|it| streams > it / 10 * 9),
         };
-        // A host that reconnects to renew its lease competes with every rejected proxy.
-        if status.limits_streams || !handshake_interval(status).is_zero() {
+        // A host that reconnects to renew its lease competes with every rejected or waiting proxy.
+        if status.limits_streams || !handshake_interval(status).is_zero() || BACKLOG.defers_work() {
             self.leases.extend_all();
         }
         status
@@ -103,13 +104,14 @@ fn log_change(before: MemoryStatus, status: MemoryStatus) {
 }
 
 #[derive(Default)]
-struct MemoryGauges {
+struct OverloadGauges {
     used: Gauge,
     limit: Gauge,
     level: Gauge,
+    waiting: Gauge,
 }
 
-impl MemoryGauges {
+impl OverloadGauges {
     fn register(metrics: &Metrics) -> Self {
         let this = Self::default();
         metrics.register(|registry| {
@@ -119,6 +121,8 @@ impl MemoryGauges {
             registry.register("memory_limit_bytes", help, this.limit.clone());
             let help = "1 while statistics are dropped, and 2 while xDS streams are limited too";
             registry.register("memory_pressure", help, this.level.clone());
+            let help = "Connections to the xDS port that wait for their TLS handshake";
+            registry.register("connections_waiting", help, this.waiting.clone());
         });
         this
     }
@@ -127,5 +131,6 @@ impl MemoryGauges {
         self.used.set(status.used_bytes.cast_signed());
         self.limit.set(status.limit_bytes.cast_signed());
         self.level.set(level(status));
+        self.waiting.set(BACKLOG.connections() as i64);
     }
 }

@@ -7,4 +7,5 @@ pub mod telemetry;
 pub mod rate_limit;
 pub mod quota;
 pub mod health;
+pub mod backlog;
 pub mod analysis;

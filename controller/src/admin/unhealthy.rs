@@ -16,6 +16,7 @@ use xds_api::maille::v1::UnhealthyServicesResponse;
 
 use super::usage::RecentCalls;
 use controller_core::util::analysis;
+use controller_core::util::backlog::BACKLOG;
 use controller_core::util::supervise::Stage;
 use controller_model::peering::import_name;
 use controller_model::{Health, Kind, Mesh, MeshChange, Name, ObjectKey, State};
@@ -62,12 +63,14 @@ impl UnhealthyServices {
 
     async fn follow(mut self) {
         loop {
+            // The first update reads the whole mesh, so it must not precede reconnecting proxies.
+            tokio::time::sleep(UPDATE_INTERVAL).await;
+            BACKLOG.wait_for_turn().await;
             let services = self.clone();
             let updated = analysis::run_in_background(move || drop(services.updated())).await;
             if updated.is_err() || self.states.changed().await.is_err() {
                 return;
             }
-            tokio::time::sleep(UPDATE_INTERVAL).await;
         }
     }
 

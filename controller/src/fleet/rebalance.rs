@@ -8,6 +8,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tracing::info;
 
 use super::peer_queries;
+use controller_core::util::backlog::BACKLOG;
 use controller_core::util::supervise::Stage;
 use controller_raft::Raft;
 use controller_xds::XdsServer;
@@ -52,7 +53,8 @@ pub(crate) fn start_rebalancing(
                 continue;
             }
             xds.end_partition();
-            if own <= slack {
+            // The counts mean little while proxies are still arriving.
+            if own <= slack || BACKLOG.defers_work() {
                 continue;
             }
             let others = peer_queries::stream_counts(&raft).await;

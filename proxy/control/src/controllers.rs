@@ -5,7 +5,7 @@ mod resolve;
 mod discovered;
 
 pub use connect::{CONNECT_TIMEOUT, connect_within};
-pub use connect::{ChannelError, SocketError, call_with_timeout, connect, dial};
+pub use connect::{ChannelError, SocketError, call_with_timeout, connect, dial, urgent};
 pub use connect::{KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT};
 pub use resolve::system_lookup;
 

@@ -8,7 +8,7 @@ use super::resolver::{XdsHandle, XdsStatus};
 use super::state::XdsState;
 use super::stream::{IDLE_TIMEOUT, XdsConnection, XdsStreamError, open, recv, send, sleep_until};
 use super::workload::WorkloadInfo;
-use proxy_control::controllers::{CONNECT_TIMEOUT, Controllers, connect_within};
+use proxy_control::controllers::{CONNECT_TIMEOUT, Controllers, connect_within, urgent};
 use proxy_control::identity::{Credentials, Identity, Lockout, now};
 use proxy_core::config::HostPort;
 use proxy_core::telemetry::logging::describe;
@@ -302,7 +302,11 @@ impl ClientTask {
         credentials: &Arc<Credentials>,
     ) -> XdsStreamError {
         let (limit, started) = (self.connect_timeout, Instant::now());
-        let connected = connect_within(limit, controller, credentials.controller_tls()).await;
+        let mut tls = credentials.controller_tls();
+        if self.state.version().is_none() {
+            tls = urgent(tls);
+        }
+        let connected = connect_within(limit, controller, tls).await;
         self.connect_timeout = if connected.is_err() && started.elapsed() >= limit {
             MAX_CONNECT_TIMEOUT.min(2 * limit)
         } else {

@@ -54,6 +54,10 @@ pub const NAMESPACE_HEADER: &str = "maille-namespace";
 /// controller's flow control then keeps unread reports from blocking xDS requests.
 pub const MULTIPLEX_HEADER: &str = "maille-multiplex";
 
+/// The ALPN protocol that a proxy offers besides `h2` if it needs a certificate or its first
+/// configuration. No controller selects it, but a busy one serves that handshake first.
+pub const URGENT_ALPN: &[u8] = b"maille-urgent";
+
 /// The start of the message with which a controller without a quorum rejects an xDS stream. Such a
 /// controller still accepts reports.
 pub const NO_QUORUM_PREFIX: &str = "no quorum:";

@@ -75,8 +75,7 @@ impl ServerTls {
     }
 
     /// Whether handshakes can succeed.
-    #[cfg(test)]
-    pub(crate) fn is_ready(&self) -> bool {
+    pub fn is_ready(&self) -> bool {
         self.certificates.local.is_set()
     }
 

@@ -4,6 +4,7 @@
 //! injection, probes, certificates and xDS, and they occupy a fixed number of threads. A caller
 //! that gives up leaves the queue. Work that has started runs to its end, and keeps its thread.
 
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
@@ -82,6 +83,16 @@ pub async fn run_in_background<T: Send + 'static>(
         work()
     })
     .await
+}
+
+/// Runs work that borrows from its task, and so cannot move to the pool. If it `is_long`, the
+/// thread first hands its other tasks and the polling of sockets to another, so no client waits.
+pub fn run_in_place<T>(is_long: bool, work: impl FnOnce() -> T) -> T {
+    if is_long && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
+        tokio::task::block_in_place(work)
+    } else {
+        work()
+    }
 }
 
 /// Waits for advice, which must not delay its write beyond `deadline`.

@@ -26,6 +26,7 @@ use crate::gateways::deployed::DeployedGateways;
 use crate::sync::resource_index::{ResourceEntries, ResourceEntry};
 use controller_capabilities::{Audience, LimitedProxies};
 use controller_core::util::analysis::{self, AnalysisError};
+use controller_core::util::backlog::BACKLOG;
 use controller_core::util::telemetry::error_chain;
 use controller_model::{Kind, Name, ObjectKey, State};
 
@@ -129,6 +130,7 @@ impl StatusWriter {
         self.client = with_request_timeout(&self.client);
         let mut progress = Progress::new();
         loop {
+            BACKLOG.wait_for_turn().await;
             // A round that has panicked has lost its queue, so the next starts from nothing.
             let is_complete = self.run_round(&mut progress).await.is_ok();
             tokio::time::sleep(DEBOUNCE).await;

@@ -30,6 +30,7 @@ use crate::client::watch::WatchedKind;
 use crate::translate::reference_grant::ReferenceGrants;
 use controller_core::consensus::handover::OpenHandovers;
 use controller_core::jwks::prefetch_keys;
+use controller_core::util::analysis::run_in_place;
 use controller_model::Command;
 use controller_model::kinds::gateway::GATEWAY_LEVEL;
 use controller_model::{Kind, Observe, State};
@@ -192,7 +193,12 @@ impl<'a> SyncSession<'a> {
             let fetch_at = certificates.and_then(|sync| sync.retry_at);
             tokio::select! {
                 next = watches.next() => match next {
-                    Some(events) => self.handle_events(events, &committed_state(states)),
+                    Some(events) => {
+                        // The lists of a large cluster take seconds to compare with the state.
+                        let has_list = events.iter().any(WatchEvent::is_list);
+                        let state = committed_state(states);
+                        run_in_place(has_list, || self.handle_events(events, &state));
+                    }
                     None => return None,
                 },
                 // An object from `maille apply` that blocked a pending change may be gone.

@@ -68,6 +68,15 @@ pub(super) enum WatchEvent {
     ServedVersions(ServedVersions),
 }
 
+impl WatchEvent {
+    pub(super) const fn is_list(&self) -> bool {
+        matches!(
+            self,
+            Self::List(..) | Self::PodList(_) | Self::ResourceList(..)
+        )
+    }
+}
+
 /// The events of one watch, in batches.
 pub(super) type EventStream = BoxStream<'static, Vec<WatchEvent>>;
 

@@ -23,6 +23,7 @@ use crate::server::open::time_until;
 use crate::server::reports::{ReportHandler, ReportServer, ResponseSender, decode_report};
 use controller_core::security::tls::DrainHandle;
 use controller_core::traffic::Traffic;
+use controller_core::util::backlog::BACKLOG;
 use controller_core::util::supervise::Stage;
 use controller_core::util::telemetry::Metrics;
 use controller_model::State;
@@ -150,6 +151,14 @@ impl ReportHandler for LoadReportService {
         let drain = extensions.get::<DrainHandle>().cloned();
         let drain =
             drain.ok_or_else(|| Status::internal("the request has no connection information"))?;
+        // A sidecar opens its traffic stream after this one. After a timeout it keeps its counts
+        // and its xDS connection, but would replace any other connection with a new handshake.
+        if drain.has_xds() {
+            tokio::select! {
+                () = BACKLOG.wait_for_turn() => {}
+                () = drain.draining() => {}
+            }
+        }
         if drain.is_draining() {
             return Err(draining_status());
         }

@@ -89,6 +89,7 @@ pub(super) async fn open(
         certificate_not_after: not_after,
         redirection_fault: first.node().and_then(RedirectionFault::from_node),
     };
+    drain.set_has_xds();
     let handle = shared.clients.register(client, drain.clone());
     shared.metrics.streams.inc();
     let now = Instant::now();

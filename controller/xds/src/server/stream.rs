@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body, Frame};
-use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
 use tonic::{Code, Status};
 use tracing::{debug, info, warn};
@@ -36,6 +35,7 @@ use crate::clients::StreamHandle;
 use crate::scope::Dialect;
 use crate::session::Session;
 use controller_core::security::tls::DrainHandle;
+use controller_core::util::analysis::run_in_place;
 
 /// How often an idle client gets a heartbeat, which confirms that its config is current as far as
 /// this controller knows.
@@ -153,7 +153,7 @@ impl XdsStream {
             if let Ok(Some(request)) = &request {
                 names += request.name_count();
             }
-            process_names(names, || self.on_message(request, now))?;
+            run_in_place(names > MANY_NAMES, || self.on_message(request, now))?;
         }
         if now >= self.expires {
             let text = "the client certificate of this stream has expired; renew it and reconnect";
@@ -166,7 +166,7 @@ impl XdsStream {
         {
             self.session.stop_warming();
         }
-        let response = match process_names(names, || self.next_response()) {
+        let response = match run_in_place(names > MANY_NAMES, || self.next_response()) {
             None if now >= self.next_heartbeat => self.heartbeat(now)?,
             response => response,
         };
@@ -366,17 +366,6 @@ impl XdsStream {
 impl Drop for XdsStream {
     fn drop(&mut self) {
         self.shared.metrics.streams.dec();
-    }
-}
-
-/// Runs `work`, whose cost grows with `names`. Before long work, the thread hands its other tasks
-/// and the polling of sockets to another thread, so that other clients do not wait for it.
-fn process_names<T>(names: usize, work: impl FnOnce() -> T) -> T {
-    let has_workers = || Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
-    if names > MANY_NAMES && has_workers() {
-        tokio::task::block_in_place(work)
-    } else {
-        work()
     }
 }
 

@@ -53,6 +53,15 @@ pub struct ChannelError {
     source: tonic::transport::Error,
 }
 
+/// Marks a connection for a certificate, or for the first registration or configuration. A busy
+/// controller serves it before those of proxies that already carry traffic.
+pub fn urgent(mut tls: Arc<ClientConfig>) -> Arc<ClientConfig> {
+    Arc::make_mut(&mut tls)
+        .alpn_protocols
+        .push(xds_api::node::URGENT_ALPN.to_vec());
+    tls
+}
+
 /// Opens a gRPC channel with one connection. It never fails over to another controller.
 pub async fn connect(
     controller: &HostPort,

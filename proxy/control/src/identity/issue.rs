@@ -4,7 +4,7 @@
 use super::credentials::{self, CredentialError, CredentialParts, Credentials};
 use super::key::{KeyError, PrivateKey};
 use super::verify::check_identity;
-use crate::controllers::{ChannelError, call_with_timeout, connect};
+use crate::controllers::{ChannelError, call_with_timeout, connect, urgent};
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use proxy_core::config::HostPort;
@@ -213,7 +213,8 @@ pub(super) async fn certify_application(
         csr: key.csr()?.into(),
         lifetime_seconds: lifetime.as_secs().try_into().unwrap_or(u32::MAX),
     };
-    let mut client = IdentityClient::new(connect(controller, current.controller_tls()).await?);
+    let mut client =
+        IdentityClient::new(connect(controller, urgent(current.controller_tls())).await?);
     let issued = call(controller, client.certify_application(request)).await?;
     let requested = RequestedId {
         identity: Arc::clone(&current.identity),
@@ -228,7 +229,7 @@ async fn fetch_roots(
     controller: &HostPort,
     token: &JoinToken,
 ) -> Result<Vec<CertificateDer<'static>>, IssueError> {
-    let channel = connect(controller, credentials::bootstrap_config()).await?;
+    let channel = connect(controller, urgent(credentials::bootstrap_config())).await?;
     let mut client = IdentityClient::new(channel);
     let bundle = call(controller, client.bundle(BundleRequest {})).await?;
     let is_pinned = |root: &Bytes| {
@@ -252,7 +253,7 @@ async fn certify(
     requested: &RequestedId,
     key: &PrivateKey,
 ) -> Result<Credentials, IssueError> {
-    let channel = connect(controller, tls).await?;
+    let channel = connect(controller, urgent(tls)).await?;
     let request = CertifyRequest {
         level: LEVEL,
         ..request

@@ -2,7 +2,7 @@
 
 use super::advertise::{routable_controller, update_address};
 use super::build_instance;
-use crate::controllers::{ChannelError, Controllers, call_with_timeout, connect};
+use crate::controllers::{ChannelError, Controllers, call_with_timeout, connect, urgent};
 use crate::health::{Health, PortHealth};
 use crate::identity::{Credentials, Identity};
 use proxy_core::config::{Config, HostPort};
@@ -496,10 +496,14 @@ impl LeaseTask {
         {
             return Ok(RegistrationClient::new(channel.clone()));
         }
+        let mut tls = credentials.controller_tls();
+        if self.lease_safe_until.is_none() {
+            tls = urgent(tls);
+        }
         let mut failure = None;
         let controllers = self.settings.controllers.shuffled().await;
         for controller in &controllers {
-            match connect(controller, credentials.controller_tls()).await {
+            match connect(controller, Arc::clone(&tls)).await {
                 Ok(channel) => {
                     if self.settings.config.workload.addresses.is_empty() {
                         let source = |address| net::source_address(address).ok();

@@ -7,7 +7,7 @@ use crate::servers::executor::SupervisedExecutor;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use proxy_control::controllers::{
-    Controllers, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, SocketError, dial,
+    Controllers, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, SocketError, dial, urgent,
 };
 use proxy_control::identity::Credentials;
 use proxy_control::registration::RegistrationState;
@@ -15,6 +15,7 @@ use proxy_core::config::HostPort;
 use proxy_core::telemetry::logging::describe;
 use proxy_core::util::log_throttle::LogThrottle;
 use proxy_core::util::supervise::Tasks;
+use rustls::ClientConfig;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
@@ -204,8 +205,15 @@ impl RelayUpstream {
         last: Option<&HostPort>,
     ) -> Result<ControllerConnection, UpstreamError> {
         let mut failure = UpstreamError::BackingOff("no controller is configured".to_owned());
+        let mut tls = credentials.controller_tls();
+        if last.is_none() {
+            tls = urgent(tls);
+        }
         for controller in self.controllers.shuffled_after(last).await {
-            match self.open_to(controller, credentials).await {
+            match self
+                .open_to(controller, credentials, Arc::clone(&tls))
+                .await
+            {
                 Ok(connection) => return Ok(connection),
                 Err(error) => {
                     let reason = describe(&error);
@@ -224,8 +232,9 @@ impl RelayUpstream {
         &self,
         controller: HostPort,
         credentials: &Arc<Credentials>,
+        tls: Arc<ClientConfig>,
     ) -> Result<ControllerConnection, UpstreamError> {
-        let stream = dial(&controller, credentials.controller_tls()).await?;
+        let stream = dial(&controller, tls).await?;
         let handshake = http2::Builder::new(SupervisedExecutor(self.tasks.clone()))
             .timer(TokioTimer::new())
             .initial_stream_window_size(STREAM_WINDOW)

@@ -3,11 +3,12 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use http::Extensions;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
@@ -20,10 +21,11 @@ use tonic::transport::server::Connected;
 use tracing::{debug, warn};
 
 use super::handshake_limit::{HandshakeLimiter, HandshakePermit};
-use super::handshake_queue::HandshakeQueue;
+use super::handshake_queue::{HandshakePriority, HandshakeQueue};
 use super::trust_watch::ConnectionTrust;
 use crate::security::pki;
 use crate::security::pki::CertificateInfo;
+use crate::util::backlog::Backlog;
 use crate::util::rate_limit::Rate;
 use crate::util::supervise::Stage;
 
@@ -54,6 +56,22 @@ impl AcceptLimits {
     fn rate(self) -> Rate {
         let interval = Duration::from_secs(1) / self.per_second.max(1);
         Rate::new(self.burst.max(1), interval)
+    }
+}
+
+/// The measures of a port to which a whole mesh may reconnect at once.
+pub struct OverloadControl {
+    /// Connections wait in the queue until this completes.
+    pub opening: BoxFuture<'static, ()>,
+    /// Returns the current minimum of the time between two handshakes.
+    pub throttle: Box<dyn Fn() -> Duration + Send>,
+    /// Counts the waiting connections.
+    pub backlog: Option<&'static Backlog>,
+}
+
+impl std::fmt::Debug for OverloadControl {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("OverloadControl").finish_non_exhaustive()
     }
 }
 
@@ -134,21 +152,26 @@ pub fn accept(
     config: Arc<ServerConfig>,
     limits: AcceptLimits,
 ) -> ReceiverStream<io::Result<TlsConnection>> {
-    accept_throttled(stage, name, listener, config, limits, || Duration::ZERO)
+    let control = OverloadControl {
+        opening: Box::pin(async {}),
+        throttle: Box::new(|| Duration::ZERO),
+        backlog: None,
+    };
+    accept_throttled(stage, name, listener, config, limits, control)
 }
 
-/// Like [`accept`]. `throttle` returns the current minimum of the time between two handshakes.
+/// Like [`accept`], with overload control.
 pub fn accept_throttled(
     stage: &Stage,
     name: &'static str,
     listener: TcpListener,
     config: Arc<ServerConfig>,
     limits: AcceptLimits,
-    throttle: impl Fn() -> Duration + Send + 'static,
+    control: OverloadControl,
 ) -> ReceiverStream<io::Result<TlsConnection>> {
     let (ready, connections) = mpsc::channel(READY_QUEUE);
     let acceptor = TlsAcceptor::from(config);
-    let queue = Arc::new(HandshakeQueue::default());
+    let queue = Arc::new(HandshakeQueue::new(control.backlog));
     let task = run(
         stage.clone(),
         name,
@@ -158,8 +181,9 @@ pub fn accept_throttled(
         ready,
     );
     stage.spawn_until_stopped(&format!("{name} handshakes"), async move {
+        control.opening.await;
         queue
-            .dispatch(limits.handshakes, limits.rate(), throttle)
+            .dispatch(limits.handshakes, limits.rate(), control.throttle)
             .await;
     });
     stage.spawn_until_stopped(&format!("{name} accept"), task);
@@ -219,13 +243,15 @@ async fn handshake(
         if socket.peek(&mut [0]).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+        let priority = HandshakePriority::peek(&socket).await?;
         let slot = tokio::select! {
             biased;
             // This interest ignores the unread ClientHello, but reports a close.
             _ = socket.ready(Interest::PRIORITY) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            slot = queue.slot() => slot,
+            slot = queue.slot(priority) => slot,
         };
-        let mut accepting = pin!(acceptor.accept(socket));
+        // Boxed, so that the thousands of waiting tasks need no space for it.
+        let mut accepting = Box::pin(acceptor.accept(socket));
         match tokio::time::timeout(SLOT_TIME, accepting.as_mut()).await {
             Ok(result) => result,
             Err(_) => {

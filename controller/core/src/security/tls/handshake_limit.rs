@@ -10,9 +10,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::warn;
 
 /// The limit per port. Each pending handshake costs a file descriptor and a few kilobytes.
-const MAX_PENDING: usize = 4096;
+/// Further connections wait in the kernel, where an urgent one cannot pass the others.
+const MAX_PENDING: usize = 16_384;
 /// The limit per address. A thousand sidecars behind a NAT may reconnect at once, each only
-/// briefly. A client that stalls still leaves three quarters for others.
+/// briefly. A client that stalls still leaves most of the port to others.
 const MAX_PENDING_PER_IP: usize = 1024;
 
 /// Tracks the pending handshakes of one port. Cheap to clone.

@@ -48,6 +48,7 @@ pub struct Http2Limits {
 pub struct DrainHandle {
     drain: CancellationToken,
     is_authenticated: Arc<AtomicBool>,
+    has_xds: Arc<AtomicBool>,
 }
 
 impl DrainHandle {
@@ -56,12 +57,22 @@ impl DrainHandle {
         Self {
             drain: stopping.child_token(),
             is_authenticated: Arc::default(),
+            has_xds: Arc::default(),
         }
     }
 
     /// Lifts the lifetime of a connection without a certificate, whose client has sent a token.
     pub fn set_authenticated(&self) {
         self.is_authenticated.store(true, Ordering::Relaxed);
+    }
+
+    /// Records that the connection has carried an xDS stream.
+    pub fn set_has_xds(&self) {
+        self.has_xds.store(true, Ordering::Relaxed);
+    }
+
+    pub fn has_xds(&self) -> bool {
+        self.has_xds.load(Ordering::Relaxed)
     }
 
     /// Sends GOAWAY. Requests still running after a few seconds are aborted.

@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use maille_tests::cluster::Cluster;
-use maille_tests::identity;
+use maille_tests::sidecar::{Sidecar, SidecarSpec};
+use maille_tests::{identity, wait};
+
 use maille_tests::mesh::service;
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -107,4 +109,56 @@ async fn clients_that_time_out_and_retry_all_get_through() -> anyhow::Result<()>
     finished
         .await
         .with_context(|| format!("{} clients are still waiting", storm.len()))
+}
+
+/// The storm renews the head of the queue far more often than the controller admits a client.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_sidecar_passes_a_storm_and_its_statistics_wait() -> anyhow::Result<()> {
+    let cluster = Cluster::bootstrap_with(1, |config| {
+        config["acceptPerSecond"] = json!(2);
+        config["acceptBurst"] = json!(1);
+    })
+    .await?;
+    let controller = &cluster.controllers[0];
+    let tls = identity::obtain(&cluster, "bench", "storm")
+        .await?
+        .tls(b"h2")?;
+    let mut storm = JoinSet::new();
+    for _ in 0..2 * CONNECTIONS {
+        let (server, tls) = (controller.address("xds"), tls.clone());
+        storm.spawn(async move {
+            loop {
+                let connecting =
+                    identity::connect_tls(server, tls.clone(), "maille-controller".to_owned());
+                timeout(
+                    CLIENT_TIMEOUT.mul_f64(rand::random_range(0.5..1.5)),
+                    connecting,
+                )
+                .await
+                .ok();
+            }
+        });
+    }
+    let await_gauge = async |name: &str, least: u32| {
+        wait::until(name, STORM_TIMEOUT, async || {
+            let value = controller.gauge(name).await?;
+            ensure!(value >= least.into(), "it is {value}");
+            Ok(())
+        })
+        .await
+    };
+    await_gauge("connections_waiting", CONNECTIONS).await?;
+
+    let sidecar = Sidecar::start(&cluster, SidecarSpec::client("bench", "new")).await?;
+    let index = cluster
+        .apply(&service("app", "app", "http").to_string())
+        .await?;
+    sidecar.wait_for_ack(&cluster, index).await?;
+    ensure!(
+        controller.gauge("load_streams").await? == 0,
+        "statistics did not wait"
+    );
+
+    drop(storm);
+    await_gauge("load_streams", 1).await
 }
