@@ -44,6 +44,8 @@ pub mod sidecar;
 
 pub mod mesh;
 
+pub mod dashboard;
+
 pub mod gateway;
 
 pub mod grpc_apps;

@@ -3,6 +3,8 @@
 //! a tenth of the pods.
 
 mod topology;
+mod store;
+mod objects;
 mod api_server;
 mod dial;
 mod reports;

@@ -18,6 +18,9 @@ use tokio::process::{Child, ChildStdout, Command};
 pub(crate) async fn run(plan: &str) -> anyhow::Result<()> {
     let (topology, controllers): (Topology, Vec<SocketAddr>) = serde_json::from_str(plan)?;
     let mut fleet = SimulatedFleet::new(topology, &controllers);
+    if let Ok(level) = std::env::var("PROXY_LEVEL") {
+        fleet.level = level.parse().context("PROXY_LEVEL must be a number")?;
+    }
     let stdin = std::io::stdin().as_fd().try_clone_to_owned()?;
     let mut lines = BufReader::new(pipe::Receiver::from_owned_fd(stdin)?).lines();
     while let Some(line) = lines.next_line().await? {
@@ -72,8 +75,10 @@ pub(crate) fn merge(all: Vec<Observations>) -> Observations {
     let mut total = Observations::default();
     for part in all {
         total.ack_millis.extend(part.ack_millis);
+        total.start_millis.extend(part.start_millis);
         total.issued_at.extend(part.issued_at);
         add_errors(&mut total.errors, part.errors);
+        total.handshakes += part.handshakes;
         total.starting += part.starting;
         total.not_reporting += part.not_reporting;
         total.renewed_as_of = total

@@ -5,7 +5,9 @@
 //! Run it with `make bench ARGS=scale`. `SIZES` lists the runs as `<pods>:<proxies>`, separated by
 //! commas. `CHURN_SECONDS` sets the length of the steady phase. `BASELINE` adds a run of each size
 //! with other controllers: a directory of binaries, or `released` for the unoptimized build of the
-//! last release that the tests use.
+//! last release that the tests use. That run has no routes and policies, nor has any with
+//! `POLICIES=0`. `PROXY_LEVEL=4` simulates the sidecars of 0.4.0, and `CHURN_RATE` sets the pods
+//! that are replaced each second.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 mod generator;
@@ -19,7 +21,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use maille_tests::binaries::{Binaries, Release};
 use maille_tests::proc_stats;
-use maille_tests::simulation::{Topology, unix_millis};
+use maille_tests::simulation::{Observations, Topology, unix_millis};
 
 use crate::testbed::{CONTROLLERS, Testbed};
 
@@ -28,7 +30,7 @@ use crate::testbed::{CONTROLLERS, Testbed};
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Two cores can just drive the last size. On a larger machine, try `100000:30000`.
-const SIZES: &str = "100:100,10000:9000,100000:3000,100000:9000,100000:15000";
+const SIZES: &str = "100:100,10000:9000,100000:6000,100000:15000";
 const CHURN_SECONDS: u64 = 60;
 /// The descriptors of a controller that are not for proxies, with room for an uneven spread.
 const SPARE_DESCRIPTORS: u64 = 2_000;
@@ -45,8 +47,10 @@ fn main() -> anyhow::Result<()> {
 
 #[tokio::main(flavor = "current_thread")]
 async fn bench() -> anyhow::Result<()> {
-    let binaries = Vec::from_iter([Binaries::get().controller()].into_iter().chain(baseline()));
-    // A proxy has two connections to the controllers of 0.3.0.
+    let has_policies = std::env::var("POLICIES").as_deref() != Ok("0");
+    let mut runs = vec![(Binaries::get().controller(), has_policies)];
+    runs.extend(baseline().map(|binary| (binary, false)));
+    // A proxy may open a second connection for its reports.
     let descriptors = proc_stats::raise_open_files()?.saturating_sub(SPARE_DESCRIPTORS);
     let most = u32::try_from(descriptors / 2 * CONTROLLERS as u64).unwrap_or(u32::MAX);
     let seconds = std::env::var("CHURN_SECONDS").map_or(Ok(CHURN_SECONDS), |it| it.parse());
@@ -57,17 +61,16 @@ async fn bench() -> anyhow::Result<()> {
         .split(',')
     {
         let (pods, proxies) = size.split_once(':').context("a size is <pods>:<proxies>")?;
-        let (topology, proxies) = (
-            Topology {
-                pods: pods.parse()?,
-            },
-            proxies.parse::<u32>()?,
-        );
-        ensure!(topology.pods >= proxies.max(100), "{size} has too few pods");
+        let (pods, proxies): (u32, u32) = (pods.parse()?, proxies.parse()?);
+        ensure!(pods >= proxies.max(100), "{size} has too few pods");
         if proxies > most {
             println!("\nThe open file limit allows only {most} of {proxies} proxies");
         }
-        for binary in &binaries {
+        for (binary, has_policies) in &runs {
+            let topology = Topology {
+                pods,
+                has_policies: *has_policies,
+            };
             let mut testbed = Testbed::start(binary, topology, proxies.min(most)).await?;
             measure_churn(&mut testbed, duration).await?;
             measure_restart(&mut testbed).await?;
@@ -95,9 +98,10 @@ async fn measure_churn(testbed: &mut Testbed, duration: Duration) -> anyhow::Res
         generator::add_errors(&mut errors, seen.errors);
     }
     let elapsed = started.elapsed().as_secs_f64();
-    let cpu = testbed.cpu()?.into_iter().zip(cpu_before);
-    let cores =
-        cpu.map(|(after, before)| format!("{:.2}", (after - before).as_secs_f64() / elapsed));
+    let cpu = testbed.cpu()?;
+    let cores = |time: Duration| time.as_secs_f64() / elapsed;
+    let controllers = cpu.controllers.into_iter().zip(cpu_before.controllers);
+    let controllers = Vec::from_iter(controllers.map(|(after, before)| cores(after - before)));
     millis.sort_unstable();
     ensure!(!millis.is_empty(), "no proxy received a change");
     let [p50, p99, max] = [50, 99, 100].map(|it| millis[(millis.len() - 1) * it / 100]);
@@ -107,8 +111,8 @@ async fn measure_churn(testbed: &mut Testbed, duration: Duration) -> anyhow::Res
     );
     println!("  elections: {} (goal: 0)", testbed.term().await? - term);
     println!(
-        "  cores of each controller, and of the simulation: {}",
-        Vec::from_iter(cores).join(", ")
+        "  cores of each controller: {controllers:.2?}; of the simulation: {:.2}",
+        cores(cpu.simulation - cpu_before.simulation)
     );
     testbed.print_usage()?;
     print_memory(testbed)?;
@@ -120,24 +124,54 @@ async fn measure_churn(testbed: &mut Testbed, duration: Duration) -> anyhow::Res
 async fn measure_restart(testbed: &mut Testbed) -> anyhow::Result<()> {
     let term = testbed.term().await?;
     let (started, killed_at) = (Instant::now(), unix_millis());
+    let simulated_before = testbed.cpu()?.simulation;
     let changed_at = testbed.restart_controllers().await?;
-    let (mut issued_at, mut errors) = (Vec::new(), BTreeMap::new());
-    let is_current = loop {
-        let seen = testbed.churn().await?;
-        issued_at.extend(seen.issued_at.into_iter().filter(|at| *at > changed_at));
-        generator::add_errors(&mut errors, seen.errors);
-        let is_current = seen.current_as_of >= Some(changed_at);
-        if (is_current && !issued_at.is_empty()) || started.elapsed() > RECOVERY_TIMEOUT {
-            break is_current;
+    let mut rounds = Vec::new();
+    let mut churn_until = async |testbed: &mut Testbed, is_done: &dyn Fn(&Observations) -> bool| {
+        loop {
+            let seen = testbed.churn().await?;
+            let outcome = if is_done(&seen) { "all" } else { "not all" };
+            let is_over = is_done(&seen) || started.elapsed() > RECOVERY_TIMEOUT;
+            rounds.push(seen);
+            if is_over {
+                return anyhow::Ok(outcome);
+            }
         }
     };
-    let (outcome, seconds) = (
-        if is_current { "all" } else { "not all" },
-        started.elapsed().as_secs_f64(),
-    );
+
+    let outcome = churn_until(testbed, &|seen| seen.current_as_of >= Some(changed_at)).await?;
     println!(
-        "  after all controllers were killed, {outcome} proxies are current in {seconds:.1} s (goal: 32)"
+        "  after all controllers were killed, {outcome} proxies are current in {:.1?}",
+        started.elapsed()
     );
+    let cpu = testbed.cpu()?;
+    println!(
+        "  CPU time of each controller: {:.1?}; of the simulation: {:.1?}",
+        cpu.controllers,
+        cpu.simulation - simulated_before
+    );
+
+    // The statistics that have waited must not overload the controllers again.
+    let outcome = churn_until(testbed, &|seen| seen.not_reporting <= seen.starting).await?;
+    println!(
+        "  {outcome} proxies report statistics after {:.1?}",
+        started.elapsed()
+    );
+
+    let starting = rounds.last().map_or(0, |seen| seen.starting);
+    let seen = generator::merge(rounds);
+    println!(
+        "  handshakes for each proxy: {:.2} (goal: 2)",
+        seen.handshakes as f64 / f64::from(testbed.proxies)
+    );
+    if let Some(longest) = seen.start_millis.iter().max() {
+        println!(
+            "  {} new pods got endpoints within {longest} ms, and {starting} are still starting",
+            seen.start_millis.len()
+        );
+    }
+    let mut issued_at = seen.issued_at;
+    issued_at.retain(|at| *at > changed_at);
     let count = issued_at.len();
     issued_at.push(unix_millis());
     issued_at.sort_unstable();
@@ -149,7 +183,8 @@ async fn measure_restart(testbed: &mut Testbed) -> anyhow::Result<()> {
     );
     println!("  elections: {}", testbed.term().await? - term);
     print_memory(testbed)?;
-    print_errors(&errors);
+
+    print_errors(&seen.errors);
     Ok(())
 }
 

@@ -1,9 +1,10 @@
 //! The controllers, the simulated API server and the generators of one run.
 
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
 use maille_tests::cluster::Cluster;
 use maille_tests::simulation::{Observations, SimulatedApiServer, SimulatedPod, Topology};
@@ -16,13 +17,21 @@ use crate::usage::Usage;
 
 pub(crate) const CONTROLLERS: usize = 3;
 /// Each second, one pod in this many is replaced.
-const CHURN_DIVISOR: u32 = 1_000;
+const CHURN_DIVISOR: u32 = 5_000;
 const PROXIES_PER_GENERATOR: u32 = 8_000;
 /// The time between two exchanges with the generators.
 const ROUND: Duration = Duration::from_millis(200);
 /// Limits the proxies that start at once, so that only the restart is a storm.
 const STARTING_PROXIES: usize = 200;
+/// Each count of the statuses reads all objects.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(300);
+
+pub(crate) struct CpuTimes {
+    pub(crate) controllers: Vec<Duration>,
+    /// The API server and all proxies.
+    pub(crate) simulation: Duration,
+}
 
 pub(crate) struct Testbed {
     generators: Vec<Generator>,
@@ -32,7 +41,9 @@ pub(crate) struct Testbed {
     api: SimulatedApiServer,
     topology: Topology,
     /// The slots below this have a proxy.
-    proxies: u32,
+    pub(crate) proxies: u32,
+    /// The pods that are replaced each second.
+    rate: NonZeroU32,
     /// The number of replacements so far, and the time of the next.
     replaced: u64,
     next_replacement: Instant,
@@ -46,11 +57,14 @@ impl Testbed {
         proxies: u32,
     ) -> anyhow::Result<Self> {
         let (pods, services) = (topology.pods, topology.services());
-        let rate = rate(topology);
+        let rate = rate(topology)?;
         println!(
             "\n{pods} pods, {services} Services, {proxies} proxies, {rate} pods replaced a second"
         );
         println!("  controller: {}", binary.display());
+        if topology.has_policies {
+            println!("  each Service has a route and an AuthorizationPolicy");
+        }
         let empty = Usage::of_empty_mesh(binary).await?;
         let api = SimulatedApiServer::start(topology).await?;
         let watch_api =
@@ -63,6 +77,8 @@ impl Testbed {
             "  all controllers have all pods after {:.1?}",
             started.elapsed()
         );
+        await_statuses(&api).await?;
+        println!("  all statuses are written after {:.1?}", started.elapsed());
         let without_proxies = Usage::after_start(&cluster).await?;
         without_proxies.print_per_pod(empty, pods);
         let addresses = Vec::from_iter(cluster.controllers.iter().map(|it| it.address("xds")));
@@ -76,6 +92,7 @@ impl Testbed {
             api,
             topology,
             proxies,
+            rate,
             replaced: 0,
             next_replacement: Instant::now(),
         };
@@ -118,7 +135,7 @@ impl Testbed {
             sleep_until(self.next_replacement).await;
             pods.push(self.api.replace(self.topology.churned_slot(self.replaced)));
             self.replaced += 1;
-            self.next_replacement += Duration::from_secs(1) / rate(self.topology);
+            self.next_replacement += Duration::from_secs(1) / self.rate.get();
         }
         if pods.is_empty() {
             sleep_until(end).await;
@@ -164,19 +181,25 @@ impl Testbed {
         Ok(terms.into_iter().max().unwrap_or_default())
     }
 
-    /// Returns the CPU time of each controller, and then that of the whole simulation.
-    pub(crate) fn cpu(&self) -> anyhow::Result<Vec<Duration>> {
+    /// Returns the CPU time since each process started.
+    pub(crate) fn cpu(&self) -> anyhow::Result<CpuTimes> {
         let generators = self.generators.iter().filter_map(|it| it.child.id());
         let simulation = generators.chain([std::process::id()]).map(proc_stats::cpu);
         let controllers = self.cluster.controllers.iter();
         let controllers = controllers.map(|it| proc_stats::cpu(it.pid()?));
-        controllers.chain([simulation.sum()]).collect()
+        Ok(CpuTimes {
+            controllers: controllers.collect::<anyhow::Result<_>>()?,
+            simulation: simulation.sum::<anyhow::Result<_>>()?,
+        })
     }
 }
 
 /// Returns the number of pods that are replaced each second.
-fn rate(topology: Topology) -> u32 {
-    topology.pods.div_ceil(CHURN_DIVISOR)
+fn rate(topology: Topology) -> anyhow::Result<NonZeroU32> {
+    match std::env::var("CHURN_RATE") {
+        Ok(text) => text.parse().context("CHURN_RATE must be a positive number"),
+        Err(_) => Ok(topology.pods.div_ceil(CHURN_DIVISOR).try_into()?),
+    }
 }
 
 async fn await_pods(cluster: &Cluster, pods: u32) -> anyhow::Result<()> {
@@ -190,6 +213,18 @@ async fn await_pods(cluster: &Cluster, pods: u32) -> anyhow::Result<()> {
         },
     )
     .await
+}
+
+async fn await_statuses(api: &SimulatedApiServer) -> anyhow::Result<()> {
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
+    while let pending @ 1.. = api.pending_statuses() {
+        ensure!(
+            Instant::now() < deadline,
+            "{pending} objects have no final status"
+        );
+        sleep(STATUS_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Reads a gauge of each controller.

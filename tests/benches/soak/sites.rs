@@ -12,7 +12,10 @@ use maille_tests::simulation::{SimulatedApiServer, Topology};
 use maille_tests::{ports, wait};
 use serde_json::{Value, json};
 
-pub(crate) const TOPOLOGY: Topology = Topology { pods: 200 };
+pub(crate) const TOPOLOGY: Topology = Topology {
+    pods: 200,
+    has_policies: false,
+};
 const LEAF_LIFETIME: &str = "5m";
 /// A tenth of the default, so that the log is compacted several times in each quarter of an hour.
 const SNAPSHOT_EVERY: u64 = 1_000;

@@ -1,5 +1,5 @@
 //! Traffic statistics of 1,000 workloads and 5,000 edges on one controller. Measures the time of
-//! the graph's query, and the growth of the controller's anonymous memory.
+//! the graph's query and of its page, and the growth of the controller's anonymous memory.
 //!
 //! Run it with `make bench ARGS=traffic`. The table is full after 15 minutes of reports.
 //! `TRAFFIC_SECONDS` shortens that.
@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use maille_tests::cluster::Cluster;
+use maille_tests::dashboard::DashboardServer;
 use maille_tests::reporters::SyntheticMesh;
 use maille_tests::{client, proc_stats};
 use xds_api::maille::v1::TrafficRequest;
@@ -43,8 +44,11 @@ async fn main() -> anyhow::Result<()> {
     let loaded = memory()? - empty;
     for window in [60, retention] {
         let millis = median_query_time(&cluster, window).await?.as_millis();
-        println!("graph query over {window} s, median: {millis} ms (goal: 1,000 ms)");
+        println!("graph query over {window} s, median: {millis} ms (goal: 200 ms)");
     }
+    let dashboard = DashboardServer::start(cluster.credentials.directory()).await?;
+    let page = median_time(async || dashboard.page("graph").await.map(drop)).await?;
+    println!("graph page, median: {} ms (goal: 200 ms)", page.as_millis());
     let queried = memory()? - empty;
     println!("growth of anonymous memory, with Services, instances and streams (goal: 100 MB)");
     println!("  after the first reports: {started:.1} MB");
@@ -57,8 +61,7 @@ async fn main() -> anyhow::Result<()> {
 /// Times the request that the CLI's `edges_request` builds for the graph.
 async fn median_query_time(cluster: &Cluster, window_seconds: u32) -> anyhow::Result<Duration> {
     let mut admin = cluster.admin(0).await?;
-    let mut times = Vec::new();
-    for _ in 0..QUERIES {
+    median_time(async || {
         let request = TrafficRequest {
             window_seconds,
             perspective: Perspective::Server.into(),
@@ -67,10 +70,23 @@ async fn median_query_time(cluster: &Cluster, window_seconds: u32) -> anyhow::Re
             group_by: vec![Dimension::Security.into()],
             ..TrafficRequest::default()
         };
-        let start = Instant::now();
+
         let rows = admin.traffic(request).await?.into_inner().rows;
-        times.push(start.elapsed());
+
         ensure!(rows.len() == EDGES, "the graph has {} edges", rows.len());
+        Ok(())
+    })
+    .await
+}
+
+async fn median_time(
+    mut query: impl AsyncFnMut() -> anyhow::Result<()>,
+) -> anyhow::Result<Duration> {
+    let mut times = Vec::new();
+    for _ in 0..QUERIES {
+        let start = Instant::now();
+        query().await?;
+        times.push(start.elapsed());
     }
     times.sort_unstable();
     Ok(times[QUERIES / 2])

@@ -1,4 +1,5 @@
-//! A three-member etcd cluster on loopback, and the parts of its API that the benchmark uses.
+//! A three-member etcd cluster on loopback, and the parts of its API that the benchmark uses. Its
+//! clients and peers use mTLS, as Maille's do.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -6,9 +7,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
+use maille_tests::admin::AdminCredentials;
 use maille_tests::ports;
 use maille_tests::process::Process;
 use maille_tests::wait;
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 
@@ -52,6 +55,7 @@ struct StatusResponse {
 pub(crate) struct Etcd {
     program: PathBuf,
     directory: PathBuf,
+    credentials: AdminCredentials,
     members: Vec<EtcdMember>,
 }
 
@@ -69,25 +73,40 @@ impl Etcd {
         let members: Vec<String> = ports
             .iter()
             .zip(1..)
-            .map(|([_, peer], id)| format!("m{id}=http://{peer}"))
+            .map(|([_, peer], id)| format!("m{id}=https://{peer}"))
             .collect();
         let members = members.join(",");
         let mut cluster = Self {
             program: program.to_owned(),
             directory: directory.to_owned(),
+            credentials: write_certificates(directory)?,
             members: Vec::new(),
         };
+        let file = |name: &str| directory.join(name).to_string_lossy().into_owned();
         for ([client, peer], id) in ports.iter().zip(1..) {
             let name = format!("m{id}");
-            let data = directory.join(&name).to_string_lossy().into_owned();
+
             let flags = [
                 ("name", name.clone()),
-                ("data-dir", data),
+                ("data-dir", file(&name)),
                 ("log-level", "error".to_owned()),
-                ("listen-client-urls", format!("http://{client}")),
-                ("advertise-client-urls", format!("http://{client}")),
-                ("listen-peer-urls", format!("http://{peer}")),
-                ("initial-advertise-peer-urls", format!("http://{peer}")),
+                ("listen-client-urls", format!("https://{client}")),
+                ("advertise-client-urls", format!("https://{client}")),
+                ("listen-peer-urls", format!("https://{peer}")),
+                ("initial-advertise-peer-urls", format!("https://{peer}")),
+                ("client-cert-auth", "true".to_owned()),
+                ("trusted-ca-file", file("ca.crt")),
+                ("cert-file", file("client.crt")),
+                ("key-file", file("client.key")),
+                ("peer-client-cert-auth", "true".to_owned()),
+                ("peer-trusted-ca-file", file("ca.crt")),
+                ("peer-cert-file", file("client.crt")),
+                ("peer-key-file", file("client.key")),
+                // Without a port for HTTP, gRPC over TLS would pass through a slower server.
+                (
+                    "listen-client-http-urls",
+                    format!("https://{}", ports::free()),
+                ),
                 ("initial-cluster", members.clone()),
                 ("initial-cluster-state", "new".to_owned()),
             ];
@@ -124,7 +143,7 @@ impl Etcd {
                 if member.process.is_none() {
                     continue;
                 }
-                let status = status(member.client).await?;
+                let status = status(self.client(index).await?).await?;
                 let member_id = status.header.context("no header")?.member;
                 if member_id == status.leader {
                     return Ok(index);
@@ -138,7 +157,8 @@ impl Etcd {
     /// Connects to one member, retrying because it may have just restarted.
     pub(crate) async fn client(&self, index: usize) -> anyhow::Result<EtcdClient> {
         wait::until("etcd listens", READY_TIMEOUT, async || {
-            connect(self.members[index].client).await
+            let channel = self.credentials.channel(self.members[index].client).await?;
+            anyhow::Ok(EtcdClient(tonic::client::Grpc::new(channel)))
         })
         .await
     }
@@ -183,16 +203,23 @@ impl EtcdClient {
     }
 }
 
-async fn connect(address: SocketAddr) -> anyhow::Result<EtcdClient> {
-    let channel = Channel::from_shared(format!("http://{address}"))?
-        .timeout(Duration::from_secs(10))
-        .connect()
-        .await?;
-    Ok(EtcdClient(tonic::client::Grpc::new(channel)))
+/// Writes a CA, and one certificate for all members and clients.
+fn write_certificates(directory: &Path) -> anyhow::Result<AdminCredentials> {
+    let mut ca = CertificateParams::default();
+    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    ca.distinguished_name.push(DnType::CommonName, "etcd CA");
+    let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?;
+    let key = KeyPair::generate()?;
+    // The clients connect as to a controller, so they expect its name.
+    let names = ["maille-controller".to_owned(), "127.0.0.1".to_owned()];
+    let certificate = CertificateParams::new(names)?.signed_by(&key, &ca)?;
+    std::fs::write(directory.join("ca.crt"), ca.pem())?;
+    std::fs::write(directory.join("client.crt"), certificate.pem())?;
+    std::fs::write(directory.join("client.key"), key.serialize_pem())?;
+    AdminCredentials::load(directory)
 }
 
-async fn status(address: SocketAddr) -> anyhow::Result<StatusResponse> {
-    let mut client = connect(address).await?;
+async fn status(mut client: EtcdClient) -> anyhow::Result<StatusResponse> {
     client.0.ready().await?;
     let codec = tonic_prost::ProstCodec::<StatusRequest, StatusResponse>::default();
     let path = PathAndQuery::from_static("/etcdserverpb.Maintenance/Status");

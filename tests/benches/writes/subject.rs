@@ -23,6 +23,7 @@ pub(crate) enum BenchWriter {
         client: Box<maille_tests::admin::Client>,
         name: String,
         sequence: u64,
+        relabels: bool,
     },
     Etcd(etcd::EtcdClient),
 }
@@ -106,6 +107,7 @@ impl Subject {
                 client: Box::new(cluster.admin(index).await?),
                 name: maille_tests::cluster::new_writer_id(),
                 sequence: 0,
+                relabels: crate::number("RELABEL", 0, 0)? > 0,
             },
             Self::Etcd(cluster) => BenchWriter::Etcd(cluster.client(index).await?),
         })
@@ -126,10 +128,12 @@ impl BenchWriter {
                 client,
                 name,
                 sequence,
+                relabels,
             } => {
                 *sequence += 1;
+                let version = if *relabels { *sequence } else { 0 };
                 let text = format!(
-                    "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata:\n  namespace: bench\n  name: {key}\n  annotations:\n    value: \"{value}\"\nspec: {{}}\n"
+                    "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata:\n  namespace: bench\n  name: {key}\n  labels: {{version: v{version}}}\n  annotations:\n    value: \"{value}\"\nspec: {{}}\n"
                 );
                 let document = api::Document {
                     file: "bench".into(),

@@ -1,11 +1,11 @@
-//! A simulated API server: lists and watches of pods, Services, namespaces and nodes, and token
-//! reviews. All other kinds have no objects.
+//! A simulated API server: lists, watches, status updates and token reviews.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use anyhow::Context;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::{Request, Response, Uri};
@@ -22,27 +22,20 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::topology::{SimulatedPod, SimulatedService, Topology, namespace, unix_millis};
-
-const ZONES: u32 = 3;
+use super::objects::{self, GATEWAY_API};
+use super::store::ObjectStore;
+use super::topology::{SimulatedPod, Topology, unix_millis};
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 
 /// A running API server. Dropping it stops the server.
 #[derive(Debug)]
 pub struct SimulatedApiServer {
-    objects: watch::Sender<Objects>,
+    store: watch::Sender<ObjectStore>,
+    /// By slot.
+    pods: Mutex<Vec<SimulatedPod>>,
     kubeconfig: NamedTempFile,
     _task: AbortOnDropHandle<()>,
-}
-
-#[derive(Debug)]
-struct Objects {
-    topology: Topology,
-    /// Each slot's pod and its resource version.
-    pods: Vec<(SimulatedPod, usize)>,
-    /// The pods' watch events. The resource version of each is its position plus two.
-    events: Vec<(&'static str, SimulatedPod)>,
 }
 
 impl SimulatedApiServer {
@@ -64,14 +57,17 @@ impl SimulatedApiServer {
             generation: 0,
             created,
         };
-        let objects = watch::Sender::new(Objects {
-            topology,
-            pods: (0..topology.pods).map(|slot| (pod(slot), 1)).collect(),
-            events: Vec::new(),
-        });
-        let task = tokio::spawn(accept(listener, objects.subscribe()));
+        let pods: Vec<SimulatedPod> = (0..topology.pods).map(pod).collect();
+        let mut store = ObjectStore::default();
+        objects::populate(&mut store, topology);
+        for pod in &pods {
+            store.insert("pods", objects::pod(*pod));
+        }
+        let store = watch::Sender::new(store);
+        let task = tokio::spawn(accept(listener, store.clone()));
         Ok(Self {
-            objects,
+            store,
+            pods: Mutex::new(pods),
             kubeconfig,
             _task: AbortOnDropHandle::new(task),
         })
@@ -84,7 +80,7 @@ impl SimulatedApiServer {
 
     /// Returns the current pod of a slot.
     pub fn pod(&self, slot: u32) -> SimulatedPod {
-        self.objects.borrow().pods[slot as usize].0
+        self.pods()[slot as usize]
     }
 
     /// Creates a ready pod in a slot, deletes the previous one, and returns the new one.
@@ -95,93 +91,88 @@ impl SimulatedApiServer {
             generation: old.generation + 1,
             created: unix_millis().max(old.created + 1),
         };
-        self.objects.send_modify(|objects| {
-            objects.events.push(("ADDED", new));
-            objects.pods[slot as usize] = (new, objects.version());
-            objects.events.push(("DELETED", old));
+        self.pods()[slot as usize] = new;
+        self.store.send_modify(|store| {
+            store.create("pods", objects::pod(new));
+            store.delete("pods", objects::pod(old));
         });
         new
     }
-}
 
-impl Objects {
-    fn version(&self) -> usize {
-        self.events.len() + 1
+    /// Returns the number of routes that are not accepted yet, and of policies that are not live.
+    pub fn pending_statuses(&self) -> usize {
+        let store = self.store.borrow();
+        store.count_without("httproutes", r#""reason":"Accepted""#)
+            + store.count_without("authorizationpolicies", r#""reason":"Acknowledged""#)
     }
 
-    /// Returns one page of a list. Its `continue` token is `<resource version>-<offset>`.
-    fn list(&self, plural: &str, uri: &Uri) -> Value {
-        let token = parameter::<String>(uri, "continue").unwrap_or_default();
-        let (version, first) = match token.split_once('-') {
-            Some((version, first)) => (version.to_owned(), first.parse().unwrap_or(0)),
-            None => (self.version().to_string(), 0),
-        };
-        let (count, object): (u32, &dyn Fn(u32) -> Value) = match plural {
-            "pods" => (self.topology.pods, &|slot| {
-                let (stored, version) = self.pods[slot as usize];
-                pod(stored, version)
-            }),
-            "services" => (self.topology.services(), &|it| {
-                service(SimulatedService(it))
-            }),
-            "namespaces" => (
-                self.topology.namespaces(),
-                &|it| json!({"metadata": {"name": namespace(it), "resourceVersion": "1"}}),
-            ),
-            "nodes" => (self.topology.nodes(), &node),
-            _ => (0, &|_| Value::Null),
-        };
-        let end = count.min(first + parameter(uri, "limit").unwrap_or(count));
-        let next = (end < count).then(|| format!("{version}-{end}"));
-        let mut page = json!({"metadata": {"resourceVersion": version, "continue": next}});
-        page["items"] = (first..end).map(object).collect();
-        page
+    fn pods(&self) -> MutexGuard<'_, Vec<SimulatedPod>> {
+        self.pods.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-async fn accept(listener: TcpListener, objects: watch::Receiver<Objects>) {
-    let (objects, mut connections) = (Arc::new(objects), JoinSet::new());
+async fn accept(listener: TcpListener, store: watch::Sender<ObjectStore>) {
+    let mut connections = JoinSet::new();
     while let Ok((socket, _)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
         socket.set_nodelay(true).ok();
-        let objects = Arc::clone(&objects);
-        let service = service_fn(move |request| handle(request, (*objects).clone()));
+        let store = store.clone();
+        let service = service_fn(move |request| handle(request, store.clone()));
         connections.spawn(http1::Builder::new().serve_connection(TokioIo::new(socket), service));
     }
 }
 
 async fn handle(
     request: Request<Incoming>,
-    objects: watch::Receiver<Objects>,
+    store: watch::Sender<ObjectStore>,
 ) -> anyhow::Result<Response<Body>> {
     let (head, body) = request.into_parts();
-    let plural = head.uri.path().rsplit('/').next().unwrap_or_default();
-    let response = match plural {
-        _ if parameter(&head.uri, "watch") == Some(true) => {
-            return Ok(Response::new(events(objects, plural == "pods", &head.uri)));
+    let body = body.collect().await?.to_bytes();
+    let path: Vec<&str> = head.uri.path().split('/').collect();
+    let group_version = format!("{GATEWAY_API}/v1");
+    let response = match path[..] {
+        [.., plural] if parameter(&head.uri, "watch") == Some(true) => {
+            return Ok(Response::new(events(
+                store.subscribe(),
+                plural.to_owned(),
+                &head.uri,
+            )));
         }
-        "apis" => json!({"groups": []}),
-        "tokenreviews" => review(serde_json::from_slice(&body.collect().await?.to_bytes())?),
-        _ => objects.borrow().list(plural, &head.uri),
+        [.., "apis"] => {
+            let version = json!({"groupVersion": group_version, "version": "v1"});
+            json!({"groups": [{"name": GATEWAY_API, "versions": [version]}]}).to_string()
+        }
+        [.., GATEWAY_API, "v1"] => {
+            json!({"groupVersion": group_version, "resources": [{"name": "httproutes"}]})
+                .to_string()
+        }
+        [.., "tokenreviews"] => review(serde_json::from_slice(&body)?).to_string(),
+        [.., plural, name, "status"] => {
+            let status = serde_json::from_slice::<Value>(&body)?["status"].take();
+            let mut patched = None;
+            store.send_modify(|store| patched = store.set_status(plural, name, status));
+            patched.context("no such object")?
+        }
+        [.., plural] => {
+            let token: String = parameter(&head.uri, "continue").unwrap_or_default();
+            let limit = parameter(&head.uri, "limit").unwrap_or(usize::MAX);
+            store.borrow().list(plural, &token, limit)
+        }
+        [] => anyhow::bail!("the request has no path"),
     };
-    let body = Full::from(serde_json::to_vec(&response)?);
-    Ok(Response::new(body.boxed_unsync()))
+    Ok(Response::new(Full::from(response).boxed_unsync()))
 }
 
-/// Streams the events after the request's resource version, until its timeout. Only pods have any.
-fn events(objects: watch::Receiver<Objects>, is_for_pods: bool, uri: &Uri) -> Body {
-    let seen: usize = parameter(uri, "resourceVersion").unwrap_or(1);
-    let batches = stream::unfold((objects, seen), move |(mut objects, seen)| async move {
-        let has_events = |objects: &Objects| is_for_pods && objects.version() > seen;
-        let events = objects.wait_for(has_events).await.ok()?.events[seen - 1..].to_vec();
-        let lines = events
-            .iter()
-            .zip(seen + 1..)
-            .map(|((kind, object), version)| {
-                json!({"type": kind, "object": pod(*object, version)}).to_string() + "\n"
-            });
-        let frame = Frame::data(Bytes::from(lines.collect::<String>()));
-        Some((Ok(frame), (objects, seen + events.len())))
+/// Streams the events after the request's resource version, until its timeout.
+fn events(store: watch::Receiver<ObjectStore>, plural: String, uri: &Uri) -> Body {
+    let seen: u64 = parameter(uri, "resourceVersion").unwrap_or_default();
+    let batches = stream::unfold((store, plural, seen), async |(mut store, plural, seen)| {
+        let has_events = |store: &ObjectStore| store.events_after(&plural, seen).next().is_some();
+        let current = store.wait_for(has_events).await.ok()?;
+        let lines: String = current.events_after(&plural, seen).collect();
+        let seen = current.version;
+        drop(current);
+        Some((Ok(Frame::data(Bytes::from(lines))), (store, plural, seen)))
     });
     let timeout = Duration::from_secs(parameter(uri, "timeoutSeconds").unwrap_or(60));
     StreamBody::new(batches.take_until(tokio::time::sleep(timeout))).boxed_unsync()
@@ -206,49 +197,4 @@ fn review(mut review: Value) -> Value {
         "user": {"username": format!("system:serviceaccount:{account}"), "extra": extra},
     });
     review
-}
-
-fn node(number: u32) -> Value {
-    let labels = json!({
-        "topology.kubernetes.io/region": "earth",
-        "topology.kubernetes.io/zone": format!("zone-{}", number % ZONES),
-    });
-    json!({"metadata": {"name": format!("node-{number}"), "resourceVersion": "1", "labels": labels}})
-}
-
-fn service(service: SimulatedService) -> Value {
-    let name = service.name();
-    json!({
-        "metadata": {"name": name, "namespace": service.namespace(), "uid": name, "resourceVersion": "1"},
-        "spec": {
-            "selector": {"app": name},
-            "clusterIPs": [service.cluster_ip()],
-            "ports": [{"name": "http", "port": 80, "targetPort": "http", "appProtocol": "http"}],
-        },
-    })
-}
-
-fn pod(pod: SimulatedPod, version: usize) -> Value {
-    let (name, app) = (pod.name(), pod.service().name());
-    let owner = json!({
-        "apiVersion": "apps/v1", "kind": "ReplicaSet", "controller": true,
-        "name": format!("{app}-7d4b9c6f58"), "uid": app,
-    });
-    json!({
-        "metadata": {
-            "name": name, "namespace": pod.service().namespace(), "uid": name,
-            "resourceVersion": version.to_string(),
-            "labels": {"app": app, "version": "v1", "pod-template-hash": "7d4b9c6f58"},
-            "annotations": {"maille.dev/injected": "native"},
-            "ownerReferences": [owner],
-        },
-        "spec": {
-            "nodeName": format!("node-{}", pod.node()), "serviceAccountName": app,
-            "containers": [{"name": "app", "ports": [{"name": "http", "containerPort": 8080}]}],
-        },
-        "status": {
-            "phase": "Running", "podIPs": [{"ip": pod.ip()}],
-            "conditions": [{"type": "Ready", "status": "True"}],
-        },
-    })
 }

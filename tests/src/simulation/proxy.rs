@@ -20,12 +20,13 @@ use xds_api::backoff::Backoff;
 use xds_api::delta::{Client, Received};
 use xds_api::envoy::config::core::v3::Node;
 use xds_api::maille::v1::{CertifyRequest, CertifyResponse};
-use xds_api::node::{LEVEL, MULTIPLEX_HEADER, NATIVE_AGENT, NodeInfo};
+use xds_api::node::{MULTIPLEX_HEADER, NATIVE_AGENT, NodeInfo, URGENT_ALPN};
 use xds_api::type_url::TypeUrl;
 
 use super::dial::{CONNECT_TIMEOUT, ControllerConnection, Dialer, OPEN_TIMEOUT};
 use super::reports::{ReportHistory, ReportStreams};
 use super::topology::{SimulatedPod, SimulatedService, creation_times, unix_millis};
+use crate::binaries::Release;
 use crate::cluster::TRUST_DOMAIN;
 use crate::identity::{self, TestIdentity};
 use crate::xds_stream::DELTA_ADS_PATH;
@@ -53,6 +54,10 @@ pub struct Observations {
     pub ack_millis: Vec<u64>,
     /// The times at which certificates arrived, in Unix milliseconds.
     pub issued_at: Vec<u64>,
+    /// For each proxy that has started, the milliseconds from its pod to its first endpoints.
+    pub start_millis: Vec<u64>,
+    /// The TLS handshakes that were completed.
+    pub handshakes: u64,
     /// The failed attempts and streams, by error.
     pub errors: BTreeMap<String, u64>,
     /// The proxies that have no endpoints yet.
@@ -68,6 +73,8 @@ pub struct Observations {
 #[derive(Debug)]
 pub(super) struct SimulatedProxy {
     pub(super) pod: SimulatedPod,
+    /// The feature level of its release.
+    pub(super) level: u32,
     pub(super) dependencies: Vec<SimulatedService>,
     pub(super) dialer: Dialer,
     pub(super) observations: Arc<Mutex<Observations>>,
@@ -162,13 +169,32 @@ impl SimulatedProxy {
         });
     }
 
+    async fn connect(
+        &self,
+        controller: SocketAddr,
+        tls: &Arc<ClientConfig>,
+        limit: Duration,
+    ) -> anyhow::Result<ControllerConnection> {
+        let connection = self.dialer.connect(controller, tls, limit).await?;
+        self.observe(|seen| seen.handshakes += 1);
+        Ok(connection)
+    }
+
+    fn urgent(&self, tls: &Arc<ClientConfig>) -> Arc<ClientConfig> {
+        let mut tls = ClientConfig::clone(tls);
+        if self.level > Release::V0_4_0.level {
+            tls.alpn_protocols.push(URGENT_ALPN.to_vec());
+        }
+        Arc::new(tls)
+    }
+
     fn node(&self) -> Node {
         let claim = NodeInfo {
             namespace: self.pod.service().namespace(),
             workload: self.pod.name(),
             service_account: self.pod.service().name(),
             agent: NATIVE_AGENT.to_owned(),
-            level: Some(LEVEL),
+            level: Some(self.level),
             ..NodeInfo::default()
         };
         claim.to_node()
@@ -193,8 +219,11 @@ impl SimulatedProxy {
         controller: SocketAddr,
     ) -> anyhow::Result<(Arc<ClientConfig>, Duration)> {
         let connection = self
-            .dialer
-            .connect(controller, &identity::anonymous()?, CONNECT_TIMEOUT)
+            .connect(
+                controller,
+                &self.urgent(&identity::anonymous()?),
+                CONNECT_TIMEOUT,
+            )
             .await?;
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let csr = CertificateParams::default().serialize_request(&key)?;
@@ -203,7 +232,7 @@ impl SimulatedProxy {
         call.send(&CertifyRequest {
             csr: csr.der().to_vec().into(),
             service_account_token: format!("{namespace}:{account}/{}", self.pod.name()),
-            level: LEVEL,
+            level: self.level,
             ..CertifyRequest::default()
         })?;
         call.close()?;
@@ -263,7 +292,11 @@ impl SimulatedProxy {
         state: &mut Subscriptions,
     ) -> anyhow::Result<Infallible> {
         let (limit, started) = (state.connect_timeout, Instant::now());
-        let connection = self.dialer.connect(controller, tls, limit).await;
+        let tls = match self.current_as_of.load(Relaxed) {
+            0 => &self.urgent(tls),
+            _ => tls,
+        };
+        let connection = self.connect(controller, tls, limit).await;
         let has_timed_out = connection.is_err() && started.elapsed() >= limit;
         state.connect_timeout = if has_timed_out && !state.has_older_controller() {
             MAX_CONNECT_TIMEOUT.min(2 * limit)
@@ -299,6 +332,9 @@ impl SimulatedProxy {
 
     fn record_endpoints(&self, received: &Received, newest: &mut BTreeMap<Arc<str>, u64>) {
         let now = unix_millis();
+        if newest.is_empty() && !received.resources.is_empty() {
+            self.observe(|seen| seen.start_millis.push(now.saturating_sub(self.pod.created)));
+        }
         for resource in &received.resources {
             let times: Vec<u64> = creation_times(&resource.body).collect();
             let latest = times.iter().copied().max().unwrap_or_default();
@@ -369,7 +405,7 @@ impl SimulatedProxy {
     ) {
         let order = self.dialer.shuffled().into_iter();
         for controller in order.filter(|it| Some(*it) != except) {
-            match self.dialer.connect(controller, tls, CONNECT_TIMEOUT).await {
+            match self.connect(controller, tls, CONNECT_TIMEOUT).await {
                 Ok(connection) if self.report_on(&connection, state).await => return,
                 Ok(_) => {}
                 Err(error) => self.count_error("reports", &error),

@@ -23,6 +23,8 @@ const TIME_DIGITS: usize = 13;
 pub struct Topology {
     /// A multiple of 100.
     pub pods: u32,
+    /// Whether each Service has a route and an `AuthorizationPolicy`.
+    pub has_policies: bool,
 }
 
 /// A pod. Its replacement has the same slot.

@@ -120,7 +120,10 @@ mod full_tier {
     #[tokio::test(flavor = "multi_thread")]
     async fn overload_does_not_cascade() -> anyhow::Result<()> {
         proc_stats::raise_open_files()?;
-        let topology = Topology { pods: PODS };
+        let topology = Topology {
+            pods: PODS,
+            has_policies: false,
+        };
         let api = SimulatedApiServer::start(topology).await?;
         let mut cluster = Cluster::prepare(3, |config| {
             config["kubernetes"] = json!({"kubeconfig": api.kubeconfig()});
