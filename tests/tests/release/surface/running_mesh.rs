@@ -70,6 +70,7 @@ impl RunningMesh {
             ("stat", "shop/opaque"),
             ("authz", "shop/no-admin"),
             ("edges", "faulty"),
+            ("edges", "gRPC OK"),
             ("edges", "front-maille"),
         ] {
             wait::until_slow("the traffic is reported", REPORT_TIMEOUT, async || {
