@@ -131,7 +131,7 @@ impl BenchWriter {
                 relabels,
             } => {
                 *sequence += 1;
-                let version = if *relabels { *sequence } else { 0 };
+                let version = if *relabels { rand::random::<u32>() } else { 0 };
                 let text = format!(
                     "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata:\n  namespace: bench\n  name: {key}\n  labels: {{version: v{version}}}\n  annotations:\n    value: \"{value}\"\nspec: {{}}\n"
                 );

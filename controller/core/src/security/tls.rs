@@ -14,7 +14,7 @@ use std::sync::Arc;
 use rustls::crypto::CryptoProvider;
 
 pub(crate) use accept::TlsConnection;
-pub use accept::{AcceptLimits, Caller, OverloadControl, accept, accept_throttled};
+pub use accept::{AcceptLimits, Caller, accept, accept_throttled};
 pub use config::client_builder;
 pub(crate) use config::{
     ALGORITHMS, bundle_server_config, client_verifier, root_store, server_config, signature_methods,

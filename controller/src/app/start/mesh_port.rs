@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
 use xds_api::maille::v1::MemoryStatus;
 
 use super::components::AppContext;
@@ -14,7 +13,7 @@ use crate::peering::ForeignGuard;
 use controller_core::identity::ServerTls;
 use controller_core::security::audit::Audit;
 use controller_core::security::tls;
-use controller_core::security::tls::{AcceptLimits, Http2Limits, OverloadControl};
+use controller_core::security::tls::{AcceptLimits, Http2Limits};
 use controller_core::util::backlog::BACKLOG;
 use controller_core::util::quota::Quota;
 use controller_core::util::supervise::Stage;
@@ -22,11 +21,9 @@ use controller_xds::DiscoveryService;
 
 /// The limit on concurrent handshakes. A whole mesh reconnects after a controller dies.
 const MAX_HANDSHAKES: usize = 64;
-/// The time in which a backlog forms after the start, if the other controllers are down too.
-const BACKLOG_DELAY: Duration = Duration::from_millis(300);
-/// The port's certificate needs the replay of the log, an election and a write.
-const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(30);
-const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The time between handshakes while they must fail, because the port has no certificate yet. A few
+/// clients still move on to another controller at once, but a whole mesh waits instead of retrying.
+const REFUSAL_INTERVAL: Duration = Duration::from_millis(10);
 /// The limit per workload. A sidecar has one or two connections; a load generator has ten thousand.
 const MAX_CONNECTIONS: usize = 16_384;
 /// A sidecar has three streams and one or two concurrent RPCs; the agent of a proxyless gRPC app
@@ -53,12 +50,25 @@ pub(in crate::app) fn serve(
         per_second: context.config.accept_per_second,
         burst: context.config.accept_burst,
     };
-    let control = OverloadControl {
-        opening: Box::pin(await_certificate(tls.clone())),
-        throttle: Box::new(move || handshake_interval(*memory.borrow())),
-        backlog: Some(&BACKLOG),
+    let port_tls = tls.clone();
+    let throttle = move || {
+        let interval = handshake_interval(*memory.borrow());
+        if port_tls.is_ready() {
+            interval
+        } else {
+            interval.max(REFUSAL_INTERVAL)
+        }
     };
-    let connections = tls::accept_throttled(stage, "xds", listener, tls.config(), limits, control);
+
+    let connections = tls::accept_throttled(
+        stage,
+        "xds",
+        listener,
+        tls.config(),
+        limits,
+        throttle,
+        Some(&BACKLOG),
+    );
     let connections = tls.trust_watch().enforce(connections);
     let quota = Quota::new("connections", MAX_CONNECTIONS);
     quota.register_metrics(&context.metrics, "connections_over_limit");
@@ -68,21 +78,4 @@ pub(in crate::app) fn serve(
     stage.spawn_critical("xds port", async move {
         tls::serve(&serving, connections, HTTP2_LIMITS, &quota, service).await;
     });
-}
-
-/// Holds a backlog until handshakes can succeed, because refused proxies would return at once. A
-/// few clients are refused instead, since another controller is then likely to serve them.
-async fn await_certificate(tls: ServerTls) {
-    let started = Instant::now();
-    while !tls.is_ready() {
-        let limit = if BACKLOG.defers_work() {
-            CERTIFICATE_TIMEOUT
-        } else {
-            BACKLOG_DELAY
-        };
-        if started.elapsed() >= limit {
-            return;
-        }
-        sleep(CERTIFICATE_POLL_INTERVAL).await;
-    }
 }

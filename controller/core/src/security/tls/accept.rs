@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use http::Extensions;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
@@ -56,22 +55,6 @@ impl AcceptLimits {
     fn rate(self) -> Rate {
         let interval = Duration::from_secs(1) / self.per_second.max(1);
         Rate::new(self.burst.max(1), interval)
-    }
-}
-
-/// The measures of a port to which a whole mesh may reconnect at once.
-pub struct OverloadControl {
-    /// Connections wait in the queue until this completes.
-    pub opening: BoxFuture<'static, ()>,
-    /// Returns the current minimum of the time between two handshakes.
-    pub throttle: Box<dyn Fn() -> Duration + Send>,
-    /// Counts the waiting connections.
-    pub backlog: Option<&'static Backlog>,
-}
-
-impl std::fmt::Debug for OverloadControl {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("OverloadControl").finish_non_exhaustive()
     }
 }
 
@@ -152,26 +135,31 @@ pub fn accept(
     config: Arc<ServerConfig>,
     limits: AcceptLimits,
 ) -> ReceiverStream<io::Result<TlsConnection>> {
-    let control = OverloadControl {
-        opening: Box::pin(async {}),
-        throttle: Box::new(|| Duration::ZERO),
-        backlog: None,
-    };
-    accept_throttled(stage, name, listener, config, limits, control)
+    accept_throttled(
+        stage,
+        name,
+        listener,
+        config,
+        limits,
+        || Duration::ZERO,
+        None,
+    )
 }
 
-/// Like [`accept`], with overload control.
+/// Like [`accept`]. `throttle` returns the current minimum of the time between two handshakes, and
+/// `backlog` counts the waiting connections.
 pub fn accept_throttled(
     stage: &Stage,
     name: &'static str,
     listener: TcpListener,
     config: Arc<ServerConfig>,
     limits: AcceptLimits,
-    control: OverloadControl,
+    throttle: impl Fn() -> Duration + Send + 'static,
+    backlog: Option<&'static Backlog>,
 ) -> ReceiverStream<io::Result<TlsConnection>> {
     let (ready, connections) = mpsc::channel(READY_QUEUE);
     let acceptor = TlsAcceptor::from(config);
-    let queue = Arc::new(HandshakeQueue::new(control.backlog));
+    let queue = Arc::new(HandshakeQueue::new(backlog));
     let task = run(
         stage.clone(),
         name,
@@ -181,9 +169,8 @@ pub fn accept_throttled(
         ready,
     );
     stage.spawn_until_stopped(&format!("{name} handshakes"), async move {
-        control.opening.await;
         queue
-            .dispatch(limits.handshakes, limits.rate(), control.throttle)
+            .dispatch(limits.handshakes, limits.rate(), throttle)
             .await;
     });
     stage.spawn_until_stopped(&format!("{name} accept"), task);
