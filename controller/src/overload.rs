@@ -3,6 +3,7 @@
 //!
 //! `memory` measures, `policy` decides, and the task here applies each decision.
 
+mod arrivals;
 mod policy;
 
 use std::path::Path;
@@ -14,6 +15,7 @@ use tracing::{info, warn};
 use xds_api::maille::v1::MemoryStatus;
 use xds_api::runtime::memory;
 
+use arrivals::Arrivals;
 use controller_core::registration::Leases;
 use controller_core::traffic::Traffic;
 use controller_core::util::backlog::BACKLOG;
@@ -43,6 +45,7 @@ impl OverloadGuard {
         let gauges = OverloadGauges::register(metrics);
         stage.spawn_until_stopped("overload guard", async move {
             let mut policy = OverloadPolicy::default();
+            let mut arrivals = Arrivals::default();
             loop {
                 let limit = memory::limit(Path::new("/"));
                 for _ in 0..SAMPLES_PER_LIMIT {
@@ -51,6 +54,10 @@ impl OverloadGuard {
                         let status = self.enforce(&mut policy, used, *limit);
                         gauges.set(status);
                         log_change(sender.send_replace(status), status);
+                    }
+                    // A host that reconnects to renew its lease waits among those proxies.
+                    if arrivals.observe(BACKLOG.defers_work(), self.xds.streams()) {
+                        self.leases.extend_all();
                     }
                     tokio::time::sleep(SAMPLE_INTERVAL).await;
                 }
@@ -77,8 +84,8 @@ impl OverloadGuard {
                 .stream_limit
                 .is_some_and(|it| streams > it / 10 * 9),
         };
-        // A host that reconnects to renew its lease competes with every rejected or waiting proxy.
-        if status.limits_streams || !handshake_interval(status).is_zero() || BACKLOG.defers_work() {
+        // A host that reconnects to renew its lease competes with every rejected proxy.
+        if status.limits_streams || !handshake_interval(status).is_zero() {
             self.leases.extend_all();
         }
         status

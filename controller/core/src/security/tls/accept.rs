@@ -160,10 +160,15 @@ pub fn accept_throttled(
     let (ready, connections) = mpsc::channel(READY_QUEUE);
     let acceptor = TlsAcceptor::from(config);
     let queue = Arc::new(HandshakeQueue::new(backlog));
+    let limiter = match backlog {
+        Some(_) => HandshakeLimiter::for_proxies(name),
+        None => HandshakeLimiter::new(name),
+    };
     let task = run(
         stage.clone(),
         name,
         listener,
+        limiter,
         acceptor,
         queue.clone(),
         ready,
@@ -181,11 +186,11 @@ async fn run(
     stage: Stage,
     name: &'static str,
     listener: TcpListener,
+    limiter: HandshakeLimiter,
     acceptor: TlsAcceptor,
     queue: Arc<HandshakeQueue>,
     ready: mpsc::Sender<io::Result<TlsConnection>>,
 ) {
-    let limiter = HandshakeLimiter::new(name);
     let stopping = stage.stopping();
     loop {
         let reservation = limiter.reserve().await;

@@ -6,12 +6,15 @@ use std::collections::hash_map::Entry;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
+use rustix::process::{Resource, getrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::warn;
 
 /// The limit per port. Each pending handshake costs a file descriptor and a few kilobytes.
-/// Further connections wait in the kernel, where an urgent one cannot pass the others.
-const MAX_PENDING: usize = 16_384;
+const MAX_PENDING: usize = 4096;
+/// The limit of the port to which a whole mesh reconnects. Further connections wait in the kernel,
+/// where an urgent one cannot pass the others.
+const MAX_PENDING_PROXIES: usize = 16_384;
 /// The limit per address. A thousand sidecars behind a NAT may reconnect at once, each only
 /// briefly. A client that stalls still leaves most of the port to others.
 const MAX_PENDING_PER_IP: usize = 1024;
@@ -43,9 +46,18 @@ pub(super) struct HandshakePermit {
 
 impl HandshakeLimiter {
     pub(super) fn new(port: &'static str) -> Self {
+        Self::with_capacity(port, MAX_PENDING)
+    }
+
+    /// Creates the limiter of the port that proxies connect to.
+    pub(super) fn for_proxies(port: &'static str) -> Self {
+        Self::with_capacity(port, proxy_capacity(getrlimit(Resource::Nofile).current))
+    }
+
+    fn with_capacity(port: &'static str, capacity: usize) -> Self {
         Self {
             port,
-            permits: Arc::new(Semaphore::new(MAX_PENDING)),
+            permits: Arc::new(Semaphore::new(capacity)),
             addresses: Arc::default(),
         }
     }
@@ -84,6 +96,14 @@ impl HandshakeLimiter {
     fn addresses(&self) -> MutexGuard<'_, HashMap<IpAddr, PendingCount>> {
         self.addresses.lock()
     }
+}
+
+/// Leaves half of the open files to established streams and to Raft, whoever fills the queue.
+fn proxy_capacity(open_file_limit: Option<u64>) -> usize {
+    let half = open_file_limit.and_then(|limit| usize::try_from(limit / 2).ok());
+    half.map_or(MAX_PENDING_PROXIES, |half| {
+        half.clamp(MAX_PENDING, MAX_PENDING_PROXIES)
+    })
 }
 
 /// Returns the key for an address. IPv6 is limited per /64, because a client controls its whole
@@ -132,6 +152,12 @@ mod tests {
         permits.clear();
         assert_eq!(MAX_PENDING, limiter.permits.available_permits());
         assert!(limiter.addresses().is_empty());
+    }
+
+    #[test]
+    fn the_queue_of_proxies_grows_with_the_open_file_limit() {
+        let limits = [Some(1_024), Some(20_000), Some(1 << 20), None];
+        assert_eq!(limits.map(proxy_capacity), [4_096, 10_000, 16_384, 16_384]);
     }
 
     #[tokio::test]
