@@ -9,6 +9,7 @@ use bytes::Bytes;
 use h2::client::SendRequest;
 use rand::seq::SliceRandom;
 use rustls::ClientConfig;
+use tokio::io::AsyncBufReadExt;
 use tokio::net::TcpSocket;
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
@@ -44,11 +45,13 @@ impl Dialer {
         order
     }
 
+    /// Connects, and calls `on_handshake` once the controller has done its costly part of TLS.
     pub(super) async fn connect(
         &self,
         controller: SocketAddr,
         tls: &Arc<ClientConfig>,
         limit: Duration,
+        on_handshake: impl FnOnce(),
     ) -> anyhow::Result<ControllerConnection> {
         let source = Ipv4Addr::from_bits(Ipv4Addr::new(127, 64, 0, 1).to_bits() + self.slot);
         let socket = TcpSocket::new_v4()?;
@@ -58,8 +61,12 @@ impl Dialer {
             let tcp = tcp.context("TCP timed out")??;
             tcp.set_nodelay(true)?;
             let name = "maille-controller".try_into()?;
-            let tls = TlsConnector::from(Arc::clone(tls)).connect(name, tcp);
-            anyhow::Ok(h2::client::handshake(tls.await?).await?)
+            let connector = TlsConnector::from(Arc::clone(tls));
+            let mut stream = connector.connect(name, tcp).await?;
+            on_handshake();
+            // A real proxy also awaits the controller's SETTINGS within the limit.
+            stream.fill_buf().await?;
+            anyhow::Ok(h2::client::handshake(stream).await?)
         };
         let connected = tokio::time::timeout(limit, Box::pin(connecting)).await;
         let (send, driver) = connected.context("connecting timed out")??;

@@ -40,6 +40,9 @@ const XDS_BACKOFF: Backoff =
 const REPORT_BACKOFF: Backoff =
     Backoff::jittered(Duration::from_millis(500), Duration::from_secs(30));
 const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A real proxy gives up on a stream after this long, but only while a caller waits for a cached
+/// resource to be revalidated. This one only counts the streams that begin so slowly.
+const REVALIDATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long reports wait for an xDS stream before they open their own connection.
 const XDS_WAIT: Duration = Duration::from_secs(60);
 /// The longest delay before rejected reports leave the xDS connection.
@@ -175,9 +178,8 @@ impl SimulatedProxy {
         tls: &Arc<ClientConfig>,
         limit: Duration,
     ) -> anyhow::Result<ControllerConnection> {
-        let connection = self.dialer.connect(controller, tls, limit).await?;
-        self.observe(|seen| seen.handshakes += 1);
-        Ok(connection)
+        let count = || self.observe(|seen| seen.handshakes += 1);
+        self.dialer.connect(controller, tls, limit, count).await
     }
 
     fn urgent(&self, tls: &Arc<ClientConfig>) -> Arc<ClientConfig> {
@@ -319,8 +321,16 @@ impl SimulatedProxy {
         } else if !state.has_older_controller() {
             state.connection.send_replace(ReportRoute::Separate);
         }
+        let mut opened_at = Some(Instant::now());
         loop {
-            let received = state.client.receive(stream.message().await?);
+            let response = stream.message().await?;
+            if opened_at
+                .take()
+                .is_some_and(|at| at.elapsed() > REVALIDATION_TIMEOUT)
+            {
+                self.count_error("xDS", &anyhow!("too slow for a revalidation"));
+            }
+            let received = state.client.receive(response);
             let received = received.map_err(|rejected| anyhow!(rejected.reason))?;
             if received.kind == TypeUrl::Endpoints {
                 self.record_endpoints(&received, &mut state.newest);
