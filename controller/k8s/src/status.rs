@@ -78,13 +78,9 @@ pub(super) fn desired_status(
 /// reported. It may be meant for another implementation of the Multi-Cluster Services API, which
 /// has no condition `Accepted`.
 fn is_unclaimed_export(key: &ObjectKey, entry: &ResourceEntry, state: &State) -> bool {
-    let mut conditions = entry.data["status"]["conditions"]
-        .as_array()
-        .into_iter()
-        .flatten();
     key.kind() == Kind::ServiceExport
         && state.mesh().peerings().is_empty()
-        && !conditions.any(|condition| condition["type"] == "Accepted")
+        && current_condition(entry, "Accepted").is_none()
 }
 
 /// Whether ACKs are needed: the object is committed, and this generation has not been `Live` yet.
@@ -124,14 +120,15 @@ fn is_acked(mesh: &Mesh, key: &ObjectKey, clients: &[Proxy]) -> bool {
 }
 
 fn has_been_live(entry: &ResourceEntry) -> bool {
-    live_condition(entry).is_some_and(|item| {
+    current_condition(entry, "Live").is_some_and(|item| {
         item["status"] == "True" && item["observedGeneration"].as_i64() == entry.metadata.generation
     })
 }
 
-fn live_condition(entry: &ResourceEntry) -> Option<&Value> {
-    let conditions = entry.data["status"]["conditions"].as_array()?;
-    conditions.iter().find(|item| item["type"] == "Live")
+fn current_condition(entry: &ResourceEntry, name: &str) -> Option<Value> {
+    let data = entry.data.to_value();
+    let conditions = data["status"]["conditions"].as_array()?;
+    conditions.iter().find(|item| item["type"] == name).cloned()
 }
 
 fn route_status(
@@ -139,11 +136,12 @@ fn route_status(
     entry: &ResourceEntry,
     context: &StatusContext<'_>,
 ) -> Option<Value> {
-    let mut by_parent = parent_conditions(key, entry, context)?;
+    let data = entry.data.to_value();
+    let mut by_parent = parent_conditions(key, entry, &data["spec"], context)?;
     if context.excluded.contains(&key.name.namespace) {
         by_parent.retain(|(parent, _)| parent["kind"] != Kind::Service.name());
     }
-    let (ours, others) = routes::partition_parent_statuses(&entry.data);
+    let (ours, others) = routes::partition_parent_statuses(&data);
     let desired = by_parent.into_iter().map(|(parent, conditions)| {
         let controller = if routes::is_gateway_parent(parent) {
             GATEWAY_CONTROLLER
@@ -175,10 +173,11 @@ fn route_status(
 /// Returns a route's conditions for each of its parents that belongs to the mesh.
 fn parent_conditions<'a>(
     key: &ObjectKey,
-    entry: &'a ResourceEntry,
+    entry: &ResourceEntry,
+    spec: &'a Value,
     context: &StatusContext<'_>,
 ) -> Option<Vec<(&'a Value, Vec<Condition>)>> {
-    let parents = routes::mesh_parents(&entry.data["spec"], entry.has_gateways);
+    let parents = routes::mesh_parents(spec, entry.has_gateways);
     Some(match object_status(key, entry, context.state)? {
         ObjectStatus::Committed => {
             let all =
@@ -228,14 +227,14 @@ fn resource_status(
                     conditions.push(live(is_acked(context.state.mesh(), key, clients)))
                 }
                 // The object has already been live.
-                None => retained = live_condition(entry).cloned(),
+                None => retained = current_condition(entry, "Live"),
             }
         }
         ObjectStatus::Rejected(reason, message) => {
             conditions.push(Condition::failed("Accepted", reason, message));
         }
     }
-    let before = &entry.data["status"]["conditions"];
+    let before = &entry.data.to_value()["status"]["conditions"];
     let mut desired = to_json(conditions, before, &entry.metadata, context.now);
     desired.extend(retained);
     let desired = Value::from(desired);

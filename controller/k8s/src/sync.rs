@@ -5,6 +5,7 @@
 //! Secrets and ConfigMaps of gateways, and `parking` sets aside the changes that wait for servers.
 
 mod certificates;
+pub(super) mod compact;
 mod etcd_restore;
 mod finalize;
 mod gateway_sources;

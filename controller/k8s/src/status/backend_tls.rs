@@ -30,7 +30,8 @@ pub(super) fn status(
     context: &StatusContext<'_>,
 ) -> Option<Value> {
     let outcome = object_status(key, entry, context.state)?;
-    let current = entry.data["status"]["ancestors"].as_array();
+    let data = entry.data.to_value();
+    let current = data["status"]["ancestors"].as_array();
     let (ours, others): (Vec<&Value>, Vec<&Value>) = current
         .into_iter()
         .flatten()
@@ -65,7 +66,8 @@ pub(super) fn status(
 /// Returns the ancestors, with the conditions of the committed policy.
 fn ancestors(key: &ObjectKey, entry: &ResourceEntry, context: &StatusContext<'_>) -> Vec<Ancestor> {
     let mesh = context.state.mesh();
-    let targets = entry.data["spec"]["targetRefs"].as_array();
+    let data = entry.data.to_value();
+    let targets = data["spec"]["targetRefs"].as_array();
     let targets = targets.into_iter().flatten();
     let names: BTreeSet<&str> = targets
         .filter(|target| is_external_service(target))

@@ -53,7 +53,7 @@ pub(super) fn gateway_status(
     entry: &ResourceEntry,
     context: &StatusContext<'_>,
 ) -> Option<Value> {
-    let spec = &entry.data["spec"];
+    let spec = &entry.data.to_value()["spec"];
     let class = spec["gatewayClassName"].as_str()?;
     if !context.state.mesh().is_our_class(class) {
         return None;
@@ -63,7 +63,7 @@ pub(super) fn gateway_status(
     }
     let (gateway, deployed) = context.gateways.gateway(&key.name, context.state)?;
     let conditions = with_problem(&gateway.conditions, deployed.problem.as_ref());
-    let before = &entry.data["status"]["conditions"];
+    let before = &entry.data.to_value()["status"]["conditions"];
     let has_addresses = gateway.is_accepted && !deployed.addresses.is_empty();
     let allows_sets = !spec["allowedListeners"].is_null();
     let desired = json!({
@@ -80,7 +80,7 @@ pub(super) fn listener_set_status(
     entry: &ResourceEntry,
     context: &StatusContext<'_>,
 ) -> Option<Value> {
-    let parent = referenced_name(&entry.data["spec"]["parentRef"], &key.name)?;
+    let parent = referenced_name(&entry.data.to_value()["spec"]["parentRef"], &key.name)?;
     let (gateway, deployed) = context.gateways.gateway(&parent, context.state)?;
     if let ObjectStatus::Rejected(_, message) = object_status(key, entry, context.state)? {
         return rejected_status(&message, entry, context);
@@ -90,7 +90,7 @@ pub(super) fn listener_set_status(
     let problem = deployed.problem.as_ref();
     let problem = problem.map(|_| ("Pending", format!("Gateway {parent} is not programmed")));
     let conditions = with_problem(&set.conditions, problem.as_ref());
-    let before = &entry.data["status"]["conditions"];
+    let before = &entry.data.to_value()["status"]["conditions"];
     let desired = json!({
         "conditions": merged_conditions(conditions, before, entry, context),
         "listeners": listener_statuses(key, &gateway, entry, context),
@@ -144,7 +144,8 @@ fn listener_statuses(
     let mut attached = context.gateways.attached_routes.borrow_mut();
     let attached = attached.entry(gateway.name.clone());
     let attached = attached.or_insert_with(|| gateway.attached_routes(context.state.mesh()));
-    let current = entry.data["status"]["listeners"].as_array();
+    let data = entry.data.to_value();
+    let current = data["status"]["listeners"].as_array();
     let statuses = gateway.listeners_of(owner).iter().map(|listener| {
         let mut current = current.into_iter().flatten();
         let before = current.find(|item| item["name"] == listener.name.as_str());
@@ -172,7 +173,7 @@ fn rejected_status(
         rejection("Accepted", message),
         rejection("Programmed", message),
     ];
-    let before = &entry.data["status"]["conditions"];
+    let before = &entry.data.to_value()["status"]["conditions"];
     let conditions = merged_conditions(conditions, before, entry, context);
     changed_status(entry, json!({"conditions": conditions}))
 }
@@ -198,7 +199,7 @@ pub(super) fn merged_conditions(
 
 /// Returns `desired` if any of its fields differs from the current status.
 pub(super) fn changed_status(entry: &ResourceEntry, desired: Value) -> Option<Value> {
-    let current = &entry.data["status"];
+    let current = &entry.data.to_value()["status"];
     let differs = desired.as_object().is_some_and(|fields| {
         let mut fields = fields.iter();
         fields.any(|(field, value)| current[field] != *value)

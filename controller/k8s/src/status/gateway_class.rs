@@ -64,14 +64,14 @@ pub(super) fn status(
     entry: &ResourceEntry,
     context: &StatusContext<'_>,
 ) -> Option<Value> {
-    if entry.data["spec"]["controllerName"] != CONTROLLER_NAME {
+    if entry.data.to_value()["spec"]["controllerName"] != CONTROLLER_NAME {
         return None;
     }
     let conditions = match object_status(key, entry, context.state)? {
         ObjectStatus::Committed => class_conditions(context.state.mesh(), &key.name.name)?,
         ObjectStatus::Rejected(_, message) => vec![rejection("Accepted", &message)],
     };
-    let before = &entry.data["status"]["conditions"];
+    let before = &entry.data.to_value()["status"]["conditions"];
     let features = SUPPORTED_FEATURES.iter().map(|name| json!({"name": name}));
     let desired = json!({
         "conditions": merged_conditions(conditions, before, entry, context),

@@ -4,6 +4,7 @@ use kube::api::DynamicObject;
 
 use super::*;
 use crate::gateways::deployed::DeployedGateway;
+use crate::sync::compact::CompactJson;
 use crate::sync::pending::{ItemKey, ObservedItem, PendingChanges};
 use crate::sync::resource_index::ResourceIndex;
 use controller_capabilities::LimitedProxies;
@@ -368,7 +369,7 @@ fn too_new_object_is_rejected_until_the_feature_level_rises() {
     let entry = ResourceEntry {
         types,
         metadata,
-        data,
+        data: CompactJson::new(&data),
         has_gateways: false,
         outcome: ParseOutcome::Accepted(json.into()),
     };

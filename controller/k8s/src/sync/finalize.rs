@@ -45,20 +45,21 @@ fn find_newer(entries: &ResourceEntries, state: &State) -> Option<ObjectKey> {
             classes.find(|(key, _)| key.kind() == Kind::GatewayClass && key.name.name == class);
         entry.map_or_else(
             || state.mesh().is_our_class(class),
-            |(_, entry)| entry.data["spec"]["controllerName"] == CONTROLLER_NAME,
+            |(_, entry)| entry.data.to_value()["spec"]["controllerName"] == CONTROLLER_NAME,
         )
     };
     let found = entries.iter().find(|(key, entry)| {
         let ParseOutcome::Accepted(json) = &entry.outcome else {
             return false;
         };
-        let class = entry.data["spec"]["gatewayClassName"].as_str();
+        let has_our_class = || {
+            let class = &entry.data.to_value()["spec"]["gatewayClassName"];
+            class.as_str().is_some_and(is_our_class)
+        };
         state.is_finalized_by_object(key.kind(), json)
             && state.may_sync(key)
             && key.kind() != Kind::ServiceExport
-            && (!key.kind().is_gateway_kind()
-                || entry.has_gateways
-                || class.is_some_and(is_our_class))
+            && (!key.kind().is_gateway_kind() || entry.has_gateways || has_our_class())
     });
     found.map(|(key, _)| key.clone())
 }

@@ -8,6 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{DynamicObject, TypeMeta};
 use serde_json::Value;
 
+use super::compact::CompactJson;
 use super::pending::{ItemKey, ObservedItem};
 use crate::translate;
 use crate::translate::reference_grant::ReferenceGrants;
@@ -29,7 +30,7 @@ pub(crate) struct ResourceEntry {
     pub(crate) types: Option<TypeMeta>,
     pub(crate) metadata: ObjectMeta,
     /// `spec`, `status` and all other fields.
-    pub(crate) data: Value,
+    pub(crate) data: CompactJson,
     pub(crate) outcome: ParseOutcome,
     /// Whether it was parsed with its references to Gateways.
     pub(crate) has_gateways: bool,
@@ -80,7 +81,7 @@ impl ResourceIndex {
     pub(crate) fn apply_list(
         &mut self,
         kind: Kind,
-        objects: Vec<DynamicObject>,
+        objects: impl IntoIterator<Item = DynamicObject>,
     ) -> Vec<ObservedItem> {
         let others = self.entries.iter().filter(|(key, _)| key.kind() != kind);
         self.entries = others
@@ -116,7 +117,7 @@ impl ResourceIndex {
         let entry = ResourceEntry {
             types: object.types,
             metadata,
-            data: object.data,
+            data: CompactJson::new(&object.data),
             outcome,
             has_gateways: self.has_gateways,
         };
@@ -153,7 +154,7 @@ impl ResourceIndex {
             let object = DynamicObject {
                 types: entry.types.clone(),
                 metadata: entry.metadata.clone(),
-                data: entry.data.clone(),
+                data: entry.data.to_value(),
             };
             self.put(kind, object)
         });

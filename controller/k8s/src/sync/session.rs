@@ -270,7 +270,7 @@ impl<'a> SyncSession<'a> {
                 WatchEvent::NodeLocality(node, locality) => drop(localities.insert(node, locality)),
                 WatchEvent::Zones(zones) => self.pending.set_zones(zones),
                 WatchEvent::ResourceList(WatchedKind::Objects(kind), objects) => {
-                    let seen = self.index.apply_list(kind, objects);
+                    let seen = self.index.apply_list(kind, objects.into_objects());
                     self.apply_list(WatchedKind::Objects(kind), seen, state);
                 }
                 WatchEvent::ResourceUpserted(WatchedKind::Objects(kind), object) => {
@@ -283,6 +283,7 @@ impl<'a> SyncSession<'a> {
                     self.pending.delete(self.index.remove(kind, &object));
                 }
                 WatchEvent::ResourceList(_, grants) => {
+                    let grants = grants.into_objects().collect();
                     self.index.update_grants(|all| all.apply_list(grants))
                 }
                 WatchEvent::ResourceUpserted(_, grant) => {

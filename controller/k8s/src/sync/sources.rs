@@ -16,6 +16,7 @@ use kube::runtime::watcher::{Config, Event};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
+use super::compact::CompactList;
 use super::pending::{ItemKey, ObservedItem, is_policy_input};
 use super::pod_list::PodList;
 use crate::client::versions::ServedVersions;
@@ -53,7 +54,7 @@ pub(super) enum WatchEvent {
     /// The capacity of each zone.
     Zones(ZoneCapacity),
     /// A complete list of a custom resource kind, for the `ResourceIndex`.
-    ResourceList(WatchedKind, Vec<DynamicObject>),
+    ResourceList(WatchedKind, CompactList),
     /// A new or changed custom resource.
     ResourceUpserted(WatchedKind, Box<DynamicObject>),
     /// A deleted custom resource.
@@ -273,10 +274,10 @@ pub(super) fn custom_resources(
     api_version: &str,
 ) -> EventStream {
     let objects = Api::<DynamicObject>::all_with(client, &api_resource(watched, api_version));
-    let mut list = Vec::new();
+    let mut list = CompactList::default();
     let convert = move |event| match event {
         Event::Init => {
-            list.clear();
+            list = CompactList::default();
             Vec::new()
         }
         Event::InitApply(object) => {

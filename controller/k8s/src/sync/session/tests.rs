@@ -13,6 +13,7 @@ use super::*;
 use crate::status::writer::AckSource;
 use crate::stub;
 use crate::sync::K8sSyncMetrics;
+use crate::sync::compact::CompactList;
 use crate::sync::metrics::KindLabels;
 use crate::sync::pending::ItemKey;
 use controller_core::consensus::testing::FakeConsensus;
@@ -335,6 +336,11 @@ async fn the_last_accepted_version_of_a_route_follows_its_grant() {
         namespaces,
         ..Observe::default()
     }));
+    let list_of = |kind, object| {
+        let mut list = CompactList::default();
+        list.push(serde_json::from_value(object).unwrap());
+        WatchEvent::ResourceList(kind, list)
+    };
     let route = |pattern: &str, version: &str| {
         let matches = json!([{"path": {"type": "RegularExpression", "value": pattern}}]);
         let backends = json!([{"name": "ledger", "namespace": "bank", "port": 80}]);
@@ -342,8 +348,7 @@ async fn the_last_accepted_version_of_a_route_follows_its_grant() {
             "metadata": {"name": "web", "namespace": "shop", "uid": "u1", "resourceVersion": version},
             "spec": {"parentRefs": [{"kind": "Service", "name": "web"}], "rules": [{"matches": matches, "backendRefs": backends}]},
         });
-        let kind = WatchedKind::Objects(Kind::HttpRoute);
-        WatchEvent::ResourceList(kind, vec![serde_json::from_value(route).unwrap()])
+        list_of(WatchedKind::Objects(Kind::HttpRoute), route)
     };
     let grants = |from: &str| {
         let from =
@@ -352,10 +357,7 @@ async fn the_last_accepted_version_of_a_route_follows_its_grant() {
             "metadata": {"name": "shops", "namespace": "bank"},
             "spec": {"from": [from], "to": [{"group": "", "kind": "Service"}]},
         });
-        WatchEvent::ResourceList(
-            WatchedKind::Grants,
-            vec![serde_json::from_value(grant).unwrap()],
-        )
+        list_of(WatchedKind::Grants, grant)
     };
     let terms = [
         vec![
