@@ -40,6 +40,14 @@ pub(super) struct Link {
     pub(super) is_mtls: bool,
 }
 
+/// One link of a call's path.
+struct Hop<'a> {
+    /// The sender and the receiver.
+    parties: [&'a PartyView; 2],
+    /// The nodes that stand for them.
+    nodes: [PartyView; 2],
+}
+
 impl Node {
     /// Returns the health of the worst member. Denials are marked on links, since the server that
     /// denies is working as intended.
@@ -55,56 +63,21 @@ impl Topology {
     /// Builds the graph of `calls`. `selected` is the namespace that stays expanded, if any. A
     /// Service has a node if it splits its traffic, or with `has_all_services`.
     pub(crate) fn new(calls: &[Call], selected: &str, has_all_services: bool) -> Self {
-        let mut topology = Self::build(calls, has_all_services, |_| false);
-        let namespaces = topology
-            .nodes
-            .keys()
-            .map(|it| &*it.namespace)
-            .filter(|it| !it.is_empty());
-        let has_several = namespaces.collect::<BTreeSet<_>>().len() > 1;
-        if topology.nodes.len() > MAX_EXPANDED_NODES && has_several {
-            topology = Self::build(calls, has_all_services, |namespace| namespace != selected);
+        let collapses = needs_collapsing(calls, has_all_services);
+        let is_collapsed = |namespace: &str| collapses && namespace != selected;
+        let mut topology = Self::default();
+        for call in calls {
+            for hop in hops(call, has_all_services, is_collapsed) {
+                topology.add(call, hop);
+            }
         }
         topology.truncate();
         topology
     }
 
-    fn build(calls: &[Call], has_all_services: bool, is_collapsed: impl Fn(&str) -> bool) -> Self {
-        let node_of = |party: &PartyView| match &*party.namespace {
-            "" if party.kind == PartyView::ADDRESS => PartyView::new(PartyView::ADDRESS, "", ""),
-            name if !name.is_empty() && is_collapsed(name) => {
-                PartyView::new(PartyView::NAMESPACE, name, "")
-            }
-            _ => party.clone(),
-        };
-        let mut topology = Self::default();
-        for call in calls {
-            let has_node = |it: &&PartyView| {
-                (call.is_split || has_all_services) && !is_collapsed(&it.namespace)
-            };
-            let service = call.service.as_ref().filter(has_node);
-            let mut path = vec![&call.client];
-            path.extend(service.filter(|service| **service != call.server));
-            path.push(&call.server);
-            for ends in path.windows(2) {
-                let (from, mut to) = (node_of(ends[0]), node_of(ends[1]));
-                // Separate nodes for clients and servers outside the mesh avoid a cycle through it.
-                if to.kind == PartyView::ADDRESS {
-                    "(external servers)".clone_into(&mut to.name);
-                }
-                topology.add(call, [ends[0], ends[1]], (from, to));
-            }
-        }
-        topology
-    }
-
-    /// Adds a call to one link of its path: that between two parties, which these nodes stand for.
-    fn add(
-        &mut self,
-        call: &Call,
-        [sender, receiver]: [&PartyView; 2],
-        (from, to): (PartyView, PartyView),
-    ) {
+    /// Adds a call to one link of its path.
+    fn add(&mut self, call: &Call, hop: Hop<'_>) {
+        let ([sender, receiver], [from, to]) = (hop.parties, hop.nodes);
         let is_workload =
             |node: &PartyView| ![PartyView::NAMESPACE, PartyView::SERVICE].contains(&&*node.kind);
         let client = self.nodes.entry(from.clone()).or_default();
@@ -159,6 +132,53 @@ impl Topology {
             .keys()
             .any(|party| party.kind == PartyView::NAMESPACE)
     }
+}
+
+/// Returns whether the whole graph has too many nodes, in several namespaces.
+fn needs_collapsing(calls: &[Call], has_all_services: bool) -> bool {
+    let (mut nodes, mut namespaces) = (BTreeSet::new(), BTreeSet::new());
+    for call in calls {
+        let hops = hops(call, has_all_services, |_| false);
+        for node in hops.into_iter().flat_map(|hop| hop.nodes) {
+            if !node.namespace.is_empty() {
+                namespaces.insert(node.namespace.clone());
+            }
+            nodes.insert(node);
+        }
+        if nodes.len() > MAX_EXPANDED_NODES && namespaces.len() > 1 {
+            return true;
+        }
+    }
+    false
+}
+
+fn hops(call: &Call, has_all_services: bool, is_collapsed: impl Fn(&str) -> bool) -> Vec<Hop<'_>> {
+    let node_of = |party: &PartyView| match &*party.namespace {
+        "" if party.kind == PartyView::ADDRESS => PartyView::new(PartyView::ADDRESS, "", ""),
+        name if !name.is_empty() && is_collapsed(name) => {
+            PartyView::new(PartyView::NAMESPACE, name, "")
+        }
+        _ => party.clone(),
+    };
+    let has_node =
+        |it: &&PartyView| (call.is_split || has_all_services) && !is_collapsed(&it.namespace);
+    let service = call.service.as_ref().filter(has_node);
+    let mut path = vec![&call.client];
+    path.extend(service.filter(|service| **service != call.server));
+    path.push(&call.server);
+
+    let mut hops = Vec::new();
+    for ends in path.windows(2) {
+        let parties = [ends[0], ends[1]];
+        let [from, mut to] = parties.map(node_of);
+        // Separate nodes for clients and servers outside the mesh avoid a cycle through it.
+        if to.kind == PartyView::ADDRESS {
+            "(external servers)".clone_into(&mut to.name);
+        }
+        let nodes = [from, to];
+        hops.push(Hop { parties, nodes });
+    }
+    hops
 }
 
 fn keep_highest<K: Ord, V, R: Ord>(

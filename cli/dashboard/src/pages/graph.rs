@@ -87,13 +87,10 @@ fn is_selected(location: &Location, call: &Call) -> bool {
     let parties = [&call.client, &call.server]
         .into_iter()
         .chain(&call.service);
-    let names: Vec<String> = parties
-        .map(|it| format!("{}/{}", it.namespace, it.label()))
-        .collect();
+    let mut names = parties.map(|it| format!("{}/{}", it.namespace, it.label()));
     let find = location.get("find").to_lowercase();
-    let mut words = find.split_whitespace();
-    let is_found =
-        find.is_empty() || words.any(|word| names.iter().any(|name| name.contains(word)));
+    let is_found = find.is_empty()
+        || names.any(|name| find.split_whitespace().any(|word| name.contains(word)));
     is_found
         && match location.get("show") {
             "problems" => attention::has_problem(call),
