@@ -98,7 +98,7 @@ impl HandshakeLimiter {
     }
 }
 
-/// Leaves half of the open files to established streams and to Raft, whoever fills the queue.
+/// A full queue must leave half of the open files to established streams and to Raft.
 fn proxy_capacity(open_file_limit: Option<u64>) -> usize {
     let half = open_file_limit.and_then(|limit| usize::try_from(limit / 2).ok());
     half.map_or(MAX_PENDING_PROXIES, |half| {
