@@ -140,6 +140,16 @@ impl DemoCluster {
         .await
     }
 
+    /// Like [`Self::statuses`], but at a bounded cost. Polling the hashes would slow the
+    /// controllers down more with every object that a check writes meanwhile.
+    pub(crate) async fn brief_statuses(&self) -> Vec<Result<api::StatusResponse, Status>> {
+        self.query_all(async |mut client| {
+            let health = client.health(api::HealthRequest::default()).await?;
+            Ok(health.into_inner().status.unwrap_or_default())
+        })
+        .await
+    }
+
     /// Returns the leader according to each running controller, or an empty name if there is no
     /// response.
     async fn leaders(&self) -> Vec<String> {
@@ -179,9 +189,9 @@ impl DemoCluster {
                 member.daemon.check_alive()?;
             }
             let timed_out = Instant::now() > deadline;
-            // Statuses are expensive, so read them only once there is a common leader.
+            // Even a brief status hashes a small mesh, so wait for a common leader first.
             if timed_out || self.common_leader(&self.leaders().await).is_some() {
-                let views = self.statuses().await;
+                let views = self.brief_statuses().await;
                 if is_converged(&views) {
                     return Ok(());
                 }

@@ -164,7 +164,7 @@ async fn event_loop(
 }
 
 async fn poll_controllers(mesh: &DemoMesh) -> Vec<ControllerRow> {
-    let views = mesh.controllers.statuses().await;
+    let views = mesh.controllers.brief_statuses().await;
     let names = mesh.controllers.running().map(|member| member.name);
     names
         .zip(views)
