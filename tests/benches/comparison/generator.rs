@@ -1,4 +1,4 @@
-//! The generator of the untrained loads, in a closed or an open loop. It fails on any response with
+//! The generator of the ordinary loads, in a closed or an open loop. It fails on any response with
 //! an unexpected status or size.
 
 use std::sync::Arc;

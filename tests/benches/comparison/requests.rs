@@ -1,4 +1,4 @@
-//! The requests of the untrained loads. They are the same for every contender and in every run.
+//! The requests of the ordinary loads. They are the same for every contender and in every run.
 
 use http_body_util::Full;
 use hyper::Request;

@@ -1,5 +1,6 @@
 //! A table of results, with a row for each load and a column for each contender.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -20,6 +21,13 @@ pub(crate) struct Sample {
     pub(crate) micros: f64,
     /// Requests a second.
     pub(crate) rate: f64,
+}
+
+/// The results of one load.
+pub(crate) struct Row {
+    pub(super) case: &'static str,
+    /// The median of each contender's [`Sample::micros`].
+    pub(super) medians: BTreeMap<&'static str, f64>,
 }
 
 pub(crate) struct Table {
@@ -47,9 +55,9 @@ impl Table {
     /// and of the rounds' ratios.
     pub(crate) async fn print_row(
         &self,
-        case: &str,
+        case: &'static str,
         measure: impl AsyncFn(usize) -> anyhow::Result<Sample>,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Row> {
         let mut columns: Vec<Vec<Sample>> = self.names.iter().map(|_| Vec::new()).collect();
         let mut order = Vec::from_iter(0..self.names.len());
         for _ in 0..self.rounds {
@@ -61,8 +69,10 @@ impl Table {
             order.reverse();
         }
         print!("{case:14}");
-        for samples in &columns {
+        let mut medians = BTreeMap::new();
+        for (&name, samples) in self.names.iter().zip(&columns) {
             let micros = median(samples.iter().map(|it| it.micros));
+            medians.insert(name, micros);
             let rate = median(samples.iter().map(|it| it.rate));
             print!("{:>18}", format!("{micros:.1} ({rate:.0})"));
         }
@@ -77,7 +87,7 @@ impl Table {
             Some(ratio) => println!("{ratio:>14.2}"),
             None => println!("{:>14}", "-"),
         }
-        Ok(())
+        Ok(Row { case, medians })
     }
 }
 

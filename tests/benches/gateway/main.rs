@@ -7,24 +7,24 @@
 use maille_tests::backend::Backend;
 use maille_tests::proc_stats;
 
+use crate::comparison::ordinary;
 use crate::comparison::settings::{self, Build, is_case_selected, is_selected};
-use crate::comparison::untrained;
 use crate::maille::Maille;
 use crate::site::Site;
 
 #[path = "../comparison/mod.rs"]
 mod comparison;
 mod maille;
+mod minimal;
 mod peers;
 mod routes;
 mod site;
-mod trained;
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> anyhow::Result<()> {
-    let mut names = untrained::case_names(true);
-    names.extend(["trained", "routes"]);
-    names.extend(trained::CASES.map(|(name, ..)| name));
+    let mut names = ordinary::case_names(true);
+    names.extend(["minimal", "routes"]);
+    names.extend(minimal::CASES.map(|(name, ..)| name));
     settings::validate("CASES", &names)?;
     settings::validate("PEERS", &["envoy", "nginx"])?;
     settings::print_versions("nginx", peers::NGINX.as_ref()).await?;
@@ -33,13 +33,13 @@ async fn main() -> anyhow::Result<()> {
     let backend = Backend::start("bench", "127.0.0.1:0".parse()?).await?;
     let endpoints = [backend.address()];
 
-    let mut cases = trained::CASES.to_vec();
-    cases.retain(|(name, ..)| is_case_selected("trained", name));
+    let mut cases = minimal::CASES.to_vec();
+    cases.retain(|(name, ..)| is_case_selected("minimal", name));
     if !cases.is_empty() {
         let contenders = site.start_contenders(&endpoints, None).await?;
-        trained::compare(&cases, &contenders).await?;
+        minimal::compare(&cases, &contenders).await?;
     }
-    untrained::run(site.directory.path(), &names, async |endpoints, policy| {
+    ordinary::run(site.directory.path(), &names, async |endpoints, policy| {
         site.start_contenders(endpoints, policy).await
     })
     .await?;

@@ -1,4 +1,4 @@
-//! The loads that profile-guided optimization trains on. `comparison::untrained` has the others.
+//! The loads with minimal requests. `comparison::ordinary` has the others.
 
 use maille_tests::load::LoadProtocol::{self, *};
 

@@ -2,8 +2,7 @@
 //! bare relay, Envoy and HAProxy in one run. It then counts instructions and system calls, and
 //! measures the optional features. Run it with `make bench ARGS=proxies`.
 //!
-//! [`comparison`] lists the variables. `CASES` also accepts `counts` and `features`. With
-//! `TRAINING`, the run measures nothing, and only sends the loads of profile-guided optimization.
+//! [`comparison`] lists the variables. `CASES` also accepts `counts` and `features`.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::net::SocketAddr;
@@ -14,10 +13,10 @@ use maille_tests::{opaque, proc_stats};
 
 use crate::cases::Case;
 use crate::comparison::contender::Contender;
+use crate::comparison::ordinary;
 use crate::comparison::policy::RoutePolicy;
 use crate::comparison::settings::{self, Build, is_case_selected, is_selected};
 use crate::comparison::table::{CPU_TITLE, LOAD_DURATION, Sample, Table, WARM_UP};
-use crate::comparison::untrained;
 use crate::pair::{Addresses, ProxyPair};
 
 mod cases;
@@ -31,17 +30,13 @@ mod haproxy;
 mod maille;
 mod pair;
 mod relay;
-mod training;
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
     let (_server, backend) = start_backend().await?;
-    if std::env::var_os("TRAINING").is_some() {
-        return training::run(backend).await;
-    }
-    let mut names = untrained::case_names(false);
-    names.extend(["trained", "counts", "features"]);
+    let mut names = ordinary::case_names(false);
+    names.extend(["minimal", "counts", "features"]);
     names.extend(cases::ALL.map(|case| case.name));
     settings::validate("CASES", &names)?;
     settings::validate(
@@ -54,11 +49,11 @@ async fn main() -> anyhow::Result<()> {
     certificates::write(directory)?;
 
     let mut cases = cases::ALL.to_vec();
-    cases.retain(|case| is_case_selected("trained", case.name));
+    cases.retain(|case| is_case_selected("minimal", case.name));
     if !cases.is_empty() {
-        compare_trained(&cases, directory, backend).await?;
+        compare_minimal(&cases, directory, backend).await?;
     }
-    untrained::run(directory, &names, async |endpoints, policy| {
+    ordinary::run(directory, &names, async |endpoints, policy| {
         start_contenders(directory, endpoints, policy).await
     })
     .await?;
@@ -81,7 +76,7 @@ async fn start_backend() -> anyhow::Result<(Backend, Addresses)> {
     Ok((server, addresses))
 }
 
-async fn compare_trained(
+async fn compare_minimal(
     cases: &[Case],
     directory: &Path,
     backend: Addresses,
@@ -108,7 +103,7 @@ async fn compare_trained(
         println!("{:<14} idle RSS {} KiB", pair.name, pair.memory()?);
     }
     let names = pairs.iter().map(|pair| pair.name).collect();
-    let table = Table::print_heading(&format!("Trained loads: {CPU_TITLE}"), names)?;
+    let table = Table::print_heading(&format!("Minimal loads: {CPU_TITLE}"), names)?;
     for &case in cases {
         let measure = async |index: usize| {
             pairs[index].measure(case, WARM_UP).await?;
@@ -123,7 +118,7 @@ async fn compare_trained(
     Ok(())
 }
 
-/// Starts the contenders of the untrained loads. The bare relay has no load balancing or policy.
+/// Starts the contenders of the ordinary loads. The bare relay has no load balancing or policy.
 async fn start_contenders(
     directory: &Path,
     endpoints: &[SocketAddr],

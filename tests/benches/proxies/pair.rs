@@ -132,7 +132,7 @@ impl ProxyPair {
         self.pids.push(pid);
     }
 
-    /// Converts the pair for the untrained loads. `owner` keeps its tracked processes running.
+    /// Converts the pair for the ordinary loads. `owner` keeps its tracked processes running.
     pub(crate) fn into_contender(self, owner: impl std::any::Any) -> Contender {
         Contender {
             name: self.name,

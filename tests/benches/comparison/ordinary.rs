@@ -1,21 +1,23 @@
-//! The loads that PGO does not train on. Keep them out of its training: they show the performance
-//! of a release on traffic that the compiler has not seen.
+//! The loads with ordinary headers and bodies. Keep them out of `benches/training`: they show the
+//! performance of a release on traffic that the compiler has not seen.
 
 use std::net::SocketAddr;
 use std::path::Path;
 
 use futures_util::future::try_join_all;
+use maille_tests::binaries::repository;
 use maille_tests::gateway::HttpVersion::{self, Http1, Http2};
 
+use super::chart::{self, Section};
 use super::contender::Contender;
 use super::generator::Load;
 use super::origin::Origin;
 use super::policy::RoutePolicy;
 use super::requests::Traffic::{self, Api, Browser, MixedBodies};
 use super::settings::is_case_selected;
-use super::table::{CPU_TITLE, Table, median};
+use super::table::{CPU_TITLE, Row, Table, median};
 
-const GROUP: &str = "untrained";
+const GROUP: &str = "ordinary";
 /// The cases that have one endpoint and no policy.
 const PLAIN: [CpuCase; 5] = [
     ("browser-h1", Browser, Http1),
@@ -24,8 +26,7 @@ const PLAIN: [CpuCase; 5] = [
     ("mixed-h2", MixedBodies, Http2),
     (HANDSHAKES, Api, Http1),
 ];
-/// A full TLS handshake for each request. Only a gateway's clients use TLS. PGO does train on
-/// handshakes, but with another key exchange and cipher.
+/// A full TLS handshake for each request. Only a gateway's clients use TLS.
 const HANDSHAKES: &str = "handshakes";
 const BALANCED: CpuCase = ("endpoints-50", Api, Http1);
 const ENDPOINTS: usize = 50;
@@ -61,20 +62,29 @@ pub(crate) async fn run(
     let (mut plain, mut latencies) = (PLAIN.to_vec(), vec![P99_OWN, P99_COMMON]);
     plain.retain(|case| is_selected(case.0));
     latencies.retain(|name| is_selected(name));
+    let (mut cpu_rows, mut latency_rows) = (Vec::new(), Vec::new());
     if !plain.is_empty() || !latencies.is_empty() {
         let mut contenders = start(&addresses[..1], None).await?;
-        compare_cpu(&plain, &contenders, &origins[..1], None).await?;
+        cpu_rows.extend(compare_cpu(&plain, &contenders, &origins[..1], None).await?);
         contenders.push(Contender::direct(&origins[0]));
-        compare_latency(&latencies, &contenders, &origins[..1]).await?;
+        latency_rows = compare_latency(&latencies, &contenders, &origins[..1]).await?;
     }
     if is_selected(BALANCED.0) {
         let contenders = start(&addresses, None).await?;
-        compare_cpu(&[BALANCED], &contenders, &origins, None).await?;
+        cpu_rows.extend(compare_cpu(&[BALANCED], &contenders, &origins, None).await?);
     }
     if is_selected(POLICY.0) {
         let policy = RoutePolicy::start(directory).await?;
         let contenders = start(&addresses[..1], Some(&policy)).await?;
-        compare_cpu(&[POLICY], &contenders, &origins[..1], Some(&policy)).await?;
+        cpu_rows.extend(compare_cpu(&[POLICY], &contenders, &origins[..1], Some(&policy)).await?);
+    }
+    if let Ok(path) = std::env::var("CHART") {
+        let sections = [
+            ("CPU time per request (shorter is better)", cpu_rows),
+            ("p99 latency", latency_rows),
+        ];
+        let sections = sections.map(|(title, rows)| Section { title, rows });
+        chart::write(&repository(&path), &sections)?;
     }
     Ok(())
 }
@@ -84,9 +94,10 @@ async fn compare_cpu(
     contenders: &[Contender],
     origins: &[Origin],
     policy: Option<&RoutePolicy>,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Vec<Row>> {
+    let mut rows = Vec::new();
     if cases.is_empty() {
-        return Ok(());
+        return Ok(rows);
     }
     let table = print_heading(CPU_TITLE, contenders)?;
     for &(name, traffic, version) in cases {
@@ -99,18 +110,19 @@ async fn compare_cpu(
             }
         }
         let measure = async |index: usize| contenders[index].measure_cpu(&load).await;
-        table.print_row(name, measure).await?;
+        rows.push(table.print_row(name, measure).await?);
     }
-    Ok(())
+    Ok(rows)
 }
 
 async fn compare_latency(
-    cases: &[&str],
+    cases: &[&'static str],
     contenders: &[Contender],
     origins: &[Origin],
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Vec<Row>> {
+    let mut rows = Vec::new();
     if cases.is_empty() {
-        return Ok(());
+        return Ok(rows);
     }
     let load = Load::new(Browser, Http1, None).await?;
     let mut saturating = Vec::new();
@@ -133,12 +145,12 @@ async fn compare_latency(
             };
             contenders[index].measure_p99(&load, rate / 2.0).await
         };
-        table.print_row(name, measure).await?;
+        rows.push(table.print_row(name, measure).await?);
     }
-    Ok(())
+    Ok(rows)
 }
 
 fn print_heading(title: &str, contenders: &[Contender]) -> anyhow::Result<Table> {
     let names = contenders.iter().map(|it| it.name).collect();
-    Table::print_heading(&format!("Untrained loads: {title}"), names)
+    Table::print_heading(&format!("Ordinary loads: {title}"), names)
 }

@@ -1,4 +1,4 @@
-//! CPU for each minimal HTTPS request on open connections. PGO trains on such requests.
+//! CPU for each minimal HTTPS request on open connections.
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,7 @@ pub(crate) async fn compare(cases: &[Case], contenders: &[Contender]) -> anyhow:
         contender.http1.await_status("GET /", 200).await?;
     }
     let names = contenders.iter().map(|it| it.name).collect();
-    let table = Table::print_heading(&format!("Trained loads: {CPU_TITLE}"), names)?;
+    let table = Table::print_heading(&format!("Minimal loads: {CPU_TITLE}"), names)?;
     for &(name, version, concurrency) in cases {
         let turn = async |index: usize| measure(&contenders[index], version, concurrency).await;
         table.print_row(name, turn).await?;
