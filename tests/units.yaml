@@ -26,6 +26,8 @@
         - cargo bench --workspace --bench proxies --no-run
       peers: [envoy, jose]
       command: CASES=counts tests/bench proxies
+    # Otherwise, only `make dist` would notice that the training of PGO no longer runs.
+    - {name: training, tier: full, setup: [make release PGO=0], command: tests/bench training}
     - name: failover-times
       tier: full
       setup: [make release PGO=0, cargo bench --workspace --bench writes --no-run]

@@ -176,6 +176,15 @@ impl Sidecar {
         Ok(sidecar)
     }
 
+    /// Customizes a config for measurements. At the tests' interval, 50 sidecars would run 750
+    /// health checks a second.
+    pub fn use_default_health_interval(config: &mut Value) {
+        let ports = config["workload"]["ports"].as_array_mut();
+        for port in ports.into_iter().flatten() {
+            port["health"] = json!({"tcp": {}});
+        }
+    }
+
     fn config(&self, cluster: &Cluster, token: &Path) -> Value {
         let xds: Vec<_> = cluster
             .controllers

@@ -189,7 +189,7 @@ impl DemoCluster {
                 member.daemon.check_alive()?;
             }
             let timed_out = Instant::now() > deadline;
-            // Even a brief status hashes a small mesh, so wait for a common leader first.
+            // A brief status still has hashes if the mesh is small, so first wait for a leader.
             if timed_out || self.common_leader(&self.leaders().await).is_some() {
                 let views = self.brief_statuses().await;
                 if is_converged(&views) {

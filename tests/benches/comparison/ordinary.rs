@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
+use anyhow::ensure;
 use futures_util::future::try_join_all;
 use maille_tests::binaries::repository;
 use maille_tests::gateway::HttpVersion::{self, Http1, Http2};
@@ -79,6 +80,10 @@ pub(crate) async fn run(
         cpu_rows.extend(compare_cpu(&[POLICY], &contenders, &origins[..1], Some(&policy)).await?);
     }
     if let Ok(path) = std::env::var("CHART") {
+        ensure!(
+            !cpu_rows.is_empty() && !latency_rows.is_empty(),
+            "the chart shows CPU times and latencies; set CASES={GROUP}, or unset CHART"
+        );
         let sections = [
             ("CPU time per request (shorter is better)", cpu_rows),
             ("p99 latency", latency_rows),

@@ -7,7 +7,7 @@ use anyhow::Context;
 use maille_tests::cluster::Cluster;
 use maille_tests::mesh::object_in;
 use maille_tests::sidecar::{Sidecar, SidecarSpec};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::comparison::policy::{RoutePolicy, retry_rule};
 use crate::comparison::settings::Build;
@@ -87,14 +87,7 @@ async fn start_sidecar(
     cluster: &Cluster,
     plan: SidecarSpec,
 ) -> anyhow::Result<Sidecar> {
-    // At the tests' interval, 50 sidecars would run 750 health checks a second.
-    let default_interval = |config: &mut Value| {
-        let ports = config["workload"]["ports"].as_array_mut();
-        for port in ports.into_iter().flatten() {
-            port["health"] = json!({"tcp": {}});
-        }
-    };
-    let mut sidecar = Sidecar::prepare(cluster, plan, default_interval).await?;
+    let mut sidecar = Sidecar::prepare(cluster, plan, Sidecar::use_default_health_interval).await?;
     sidecar.restart_as(&build.proxy).await?;
     sidecar.ready().await?;
     Ok(sidecar)

@@ -76,7 +76,8 @@ fn http_response(random: &mut impl RngExt) -> anyhow::Result<Response<Body>> {
     let (status, body) = match random.random_range(0..200) {
         0 => (StatusCode::BAD_GATEWAY, Empty::new().boxed()),
         1..6 => (StatusCode::NOT_FOUND, whole_body(random)),
-        6..16 => (StatusCode::NO_CONTENT, Empty::new().boxed()),
+        6..11 => (StatusCode::NO_CONTENT, Empty::new().boxed()),
+        11..16 => (StatusCode::NOT_MODIFIED, Empty::new().boxed()),
         16..46 => (StatusCode::OK, stream(pieces(random))),
         _ => (StatusCode::OK, whole_body(random)),
     };

@@ -45,6 +45,7 @@ const HEADS: [Head; 3] = [
         ("accept-encoding", Constant("gzip, br")),
         ("origin", Constant("https://portal.example")),
         ("cache-control", Constant("no-cache")),
+        ("connection", Constant("keep-alive")),
         ("dnt", Constant("1")),
         ("upgrade-insecure-requests", Constant("1")),
         ("x-forwarded-for", Constant("203.0.113.7")),
@@ -60,6 +61,7 @@ const GRPC_HEAD: Head = &[
     ("te", Constant("trailers")),
     ("user-agent", Constant("grpc-java-netty/1.76.0")),
     ("grpc-accept-encoding", Constant("gzip")),
+    ("grpc-timeout", Constant("29999871u")),
     ("x-call-id", Random(16)),
 ];
 
@@ -71,6 +73,7 @@ pub(crate) enum Target {
     Opaque(SocketAddr),
 }
 
+/// A listener for HTTP or gRPC.
 #[derive(Debug, Clone)]
 pub(crate) struct HttpTarget {
     pub(crate) client: EdgeClient,
@@ -87,26 +90,28 @@ pub(crate) async fn await_ready(target: &Target) -> anyhow::Result<()> {
     .await
 }
 
-/// Runs `count` clients. Fails if a response is not the application's.
+/// Runs `count` clients, for at least one exchange. Fails if a response is not the application's.
 pub(crate) async fn send(target: &Target, count: usize, duration: Duration) -> anyhow::Result<()> {
     let deadline = Instant::now() + duration;
     let mut clients = JoinSet::new();
     for _ in 0..count {
         let target = target.clone();
         clients.spawn(async move {
-            while Instant::now() < deadline {
+            loop {
                 match &target {
                     Target::Http(target) => target.use_connection(deadline).await?,
                     Target::Opaque(address) => use_opaque_connection(*address, deadline).await?,
                 }
+                if Instant::now() >= deadline {
+                    return anyhow::Ok(());
+                }
             }
-            anyhow::Ok(())
         });
     }
     clients.join_all().await.into_iter().collect()
 }
 
-/// Returns the exchanges of one connection. Many have a few, and most exchanges are on the others.
+/// Returns how many exchanges a client makes before it reconnects: a power of two up to 512.
 fn lifetime() -> usize {
     1 << rand::random_range(0..10)
 }

@@ -19,6 +19,7 @@ const LOAD_DURATION: Duration = Duration::from_secs(1);
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> anyhow::Result<()> {
+    maille_tests::proc_stats::raise_open_files()?;
     let mesh = Mesh::start().await?;
     for target in &mesh.targets {
         clients::await_ready(target).await?;

@@ -28,6 +28,7 @@ const USERS: usize = 20;
 const PORTS: [(&str, u16); 3] = [("http", 80), ("grpc", 90), ("tcp", 100)];
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The running proxies, and the listeners that take traffic.
 pub(crate) struct Mesh {
     pub(crate) targets: Vec<Target>,
     proxies: Vec<Sidecar>,
@@ -52,6 +53,7 @@ impl Mesh {
             service(GUARDED),
         ];
         let parent = json!({"kind": "Service", "name": GUARDED, "port": 80});
+        // Both backends of the split are this Service, so that all requests meet its policies.
         objects.push(route(GUARDED, &parent, [GUARDED; 2]));
         objects.extend(policies(GUARDED, &json!({"name": GUARDED}), &key));
         mesh.apply(&objects).await?;
@@ -154,8 +156,15 @@ impl Mesh {
     }
 
     async fn add_proxy(&mut self, plan: SidecarSpec) -> anyhow::Result<()> {
-        self.proxies
-            .push(Sidecar::start(&self.cluster, plan).await?);
+        let workers = if plan.name.starts_with(GUARDED) { 2 } else { 1 };
+        let customize = |config: &mut Value| {
+            config["workers"] = json!(workers);
+            Sidecar::use_default_health_interval(config);
+        };
+        let mut proxy = Sidecar::prepare(&self.cluster, plan, customize).await?;
+        proxy.restart().await?;
+        proxy.ready().await?;
+        self.proxies.push(proxy);
         Ok(())
     }
 
