@@ -31,9 +31,8 @@ use writer::{PendingRows, TableJob, TableWriter};
 /// sled's page cache. The default is 1 GiB, but the tables are rarely read. The issuance log fills
 /// any cache, which then takes several times its nominal size.
 const CACHE_BYTES: u64 = 1 << 20;
-/// sled evicts pages only after 64 accesses to one of its cache's 256 shards, and an iterator
-/// accesses each page once. So it leaves about 50 MB of a large table in memory. A page has about
-/// ten rows, so with this many further lookups of each row, every page causes an eviction.
+/// sled evicts pages only after 64 accesses to one of its cache's 256 shards. A page has at least
+/// eight rows, so with this many lookups of each, every page causes an eviction.
 const EVICTING_LOOKUPS: u32 = 8;
 /// Retries for the database lock. Threads of a database that this process just closed may hold it
 /// briefly.
@@ -165,18 +164,31 @@ impl Tables {
         from: &[u8],
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        let tree = self.tree(table);
-        let read_error = |e| self.sled_error("read a row of", e);
         let mut rows = Vec::new();
-        for found in tree.range(from..).take(limit) {
-            let (key, value) = found.map_err(read_error)?;
-            for _ in 0..EVICTING_LOOKUPS {
-                tree.contains_key(&key).map_err(read_error)?;
-            }
+        for found in self.tree(table).range(from..).take(limit) {
+            let (key, value) = found.map_err(|e| self.sled_error("read a row of", e))?;
             let value = row::decode(&self.path, table, &key, &value)?;
             rows.push((Bytes::copy_from_slice(&key), value));
         }
         Ok(rows)
+    }
+
+    /// Makes sled evict older pages from its cache, by looking up consecutive rows repeatedly.
+    ///
+    /// Opening and scanning access each page only once, and so leave up to 50 MB in memory. This
+    /// takes several times as long as scanning the rows, so call it only in the background.
+    pub fn evict(
+        &self,
+        table: Table,
+        keys: impl Iterator<Item = impl AsRef<[u8]>>,
+    ) -> Result<(), StoreError> {
+        for key in keys {
+            for _ in 0..EVICTING_LOOKUPS {
+                let found = self.tree(table).contains_key(&key);
+                found.map_err(|e| self.sled_error("read a row of", e))?;
+            }
+        }
+        Ok(())
     }
 
     /// Writes rows and calls `done` once they are durable, which a full disk delays. Blocks only if
@@ -307,9 +319,6 @@ fn open_sled(path: &Path) -> Result<(sled::Db, Vec<sled::Tree>), StoreError> {
 }
 
 /// Verifies every row and returns the number of the last durable batch.
-///
-/// [`EVICTING_LOOKUPS`] would slow the start. The issuance archive scans its table in the
-/// background after every start, which evicts the pages that this has read.
 fn verify(path: &Path, trees: &[sled::Tree], mark: &MarkFile) -> Result<u64, StoreError> {
     let checked = catch_unwind(AssertUnwindSafe(|| {
         for table in Table::ALL {

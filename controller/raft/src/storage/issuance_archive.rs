@@ -129,6 +129,8 @@ impl Raft {
             return Ok(next.start);
         }
         let local = read_records(core, next.start, BATCH_SIZE).await?;
+        // This passes every record after a start, and nobody waits for it.
+        evict_older_pages(core, &local).await?;
         let missing = next.start..local.first().map_or(next.end, |record| record.number);
         if missing.is_empty() {
             return Ok(next.start + contiguous_len(&local) as u64);
@@ -207,6 +209,13 @@ async fn read_records(
 ) -> std::io::Result<Vec<IssuanceRecord>> {
     let tables = core.stores.tables.clone();
     run_blocking(move || scan_records(&tables, from, limit)).await
+}
+
+/// Frees the memory of the records that were read before `records`.
+async fn evict_older_pages(core: &RaftNode, records: &[IssuanceRecord]) -> std::io::Result<()> {
+    let tables = core.stores.tables.clone();
+    let keys = Vec::from_iter(records.iter().map(|record| record.number.to_be_bytes()));
+    run_blocking(move || Ok(tables.evict(Table::Issuance, keys.iter())?)).await
 }
 
 /// Like [`read_records`], but blocks.
