@@ -219,10 +219,23 @@ impl Dependents {
                 self.objects
                     .extend(mesh.routes_to(&backend).into_iter().cloned());
             }
+            // A backend's own TrafficPolicy can keep it from failing over.
+            let ports = mesh.failover_ports(&namespace).into_iter();
+            for (backend, _) in ports.flat_map(|(_, port)| mesh.diverted_ports(&port)) {
+                let service = ObjectKey::new(Kind::Service, backend);
+                self.objects
+                    .extend(mesh.policies_targeting(&service).into_iter().cloned());
+            }
             self.add_names(
                 Kind::BackendTlsPolicy,
                 in_namespace(mesh.backend_tls_policies(), &namespace),
             );
+        }
+        // A gateway's route can split the traffic of another namespace's Service that fails over.
+        let routes = affected.objects.iter().filter(|key| key.kind().is_route());
+        let hops = routes.flat_map(|route| mesh.route_hops(route));
+        for namespace in BTreeSet::from_iter(hops.map(|hop| hop.backend.0.namespace)) {
+            self.add_names(Kind::TrafficPolicy, mesh.failover_ports(&namespace));
         }
         let edits = affected
             .objects

@@ -72,7 +72,7 @@ impl Mesh {
 
     /// Returns the backends of a port's routes, and those in its namespace to which consumers and
     /// gateways split its traffic.
-    fn diverted_ports(&self, parent: &ServicePortName) -> BTreeSet<ServicePortName> {
+    pub fn diverted_ports(&self, parent: &ServicePortName) -> BTreeSet<ServicePortName> {
         let (service, mut found) = (&parent.0, BTreeSet::new());
         let consumers = self
             .attached_routes(service)
