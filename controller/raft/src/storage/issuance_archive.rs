@@ -129,7 +129,7 @@ impl Raft {
             return Ok(next.start);
         }
         let local = read_records(core, next.start, BATCH_SIZE).await?;
-        // This passes every record after a start, and nobody waits for it.
+        // After a start, the backfill reads every record in the background.
         evict_older_pages(core, &local).await?;
         let missing = next.start..local.first().map_or(next.end, |record| record.number);
         if missing.is_empty() {
