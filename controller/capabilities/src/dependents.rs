@@ -211,7 +211,12 @@ impl Dependents {
             .services
             .iter()
             .chain(self.objects.iter().map(|key| &key.name));
-        for namespace in BTreeSet::from_iter(names.map(|name| name.namespace.clone())) {
+        let mut namespaces = BTreeSet::from_iter(names.map(|name| name.namespace.clone()));
+        // A gateway's route can split the traffic of another namespace's Service that fails over.
+        let routes = affected.objects.iter().filter(|key| key.kind().is_route());
+        let hops = routes.flat_map(|route| mesh.route_hops(route));
+        namespaces.extend(hops.map(|hop| hop.backend.0.namespace));
+        for namespace in namespaces {
             self.add_names(Kind::TrafficPolicy, mesh.failover_ports(&namespace));
             for (backend, _) in mesh.failover_backends(&namespace) {
                 self.objects
@@ -230,12 +235,6 @@ impl Dependents {
                 Kind::BackendTlsPolicy,
                 in_namespace(mesh.backend_tls_policies(), &namespace),
             );
-        }
-        // A gateway's route can split the traffic of another namespace's Service that fails over.
-        let routes = affected.objects.iter().filter(|key| key.kind().is_route());
-        let hops = routes.flat_map(|route| mesh.route_hops(route));
-        for namespace in BTreeSet::from_iter(hops.map(|hop| hop.backend.0.namespace)) {
-            self.add_names(Kind::TrafficPolicy, mesh.failover_ports(&namespace));
         }
         let edits = affected
             .objects
@@ -355,47 +354,83 @@ fn is_mesh_wide([before, after]: [&Mesh; 2], change: &MeshChange) -> bool {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use crate::Audience;
     use controller_model::gateway::Resolver;
     use controller_model::references::{self, conditions::route_conditions_with};
-    use controller_model::testing::random::for_random_changes;
+    use controller_model::testing::{TestLog, random::for_random_changes, service};
+
+    /// Checks that the objects outside the dependents keep their conditions, and counts them.
+    fn compare_other_objects(before: &Mesh, after: &Mesh) -> usize {
+        let mut compared = 0;
+        let meshes = [before, after];
+        let dirty =
+            Dependents::new(meshes, &Affected::between(before, after)).into_statuses(meshes);
+        let audiences = meshes.map(|mesh| (mesh, Audience::new(mesh)));
+        for key in Dependents::all(meshes).objects.difference(&dirty) {
+            let [old, new] = audiences.each_ref().map(|(mesh, audience)| {
+                let object = mesh.parsed(key)?;
+                let mut conditions = audience.conditions(&object);
+                conditions.extend(audience.effective(&object, false));
+                conditions.extend(mesh.conflicted_condition(key));
+                conditions.extend(mesh.peering_conditions(key));
+                conditions.extend(route_conditions_with(&mut Resolver::new(mesh), key).concat());
+                let problems = references::check(mesh, mesh, std::slice::from_ref(key));
+                // The name that a message suggests may be that of any Service.
+                let text = format!("{conditions:?} {problems:?}");
+                Some(String::from_iter(
+                    text.split(" (did you mean ")
+                        .enumerate()
+                        .map(|(index, part)| {
+                            part.split_once("?)")
+                                .filter(|_| index > 0)
+                                .map_or(part, |(_, rest)| rest)
+                        }),
+                ))
+            });
+            assert_eq!(old, new, "{key}");
+            compared += 1;
+        }
+        compared
+    }
 
     #[test]
     fn other_objects_keep_their_conditions() {
         let mut compared = 0;
-        for_random_changes(|before, after| {
-            let meshes = [before, after];
-            let dirty =
-                Dependents::new(meshes, &Affected::between(before, after)).into_statuses(meshes);
-            let audiences = meshes.map(|mesh| (mesh, Audience::new(mesh)));
-            for key in Dependents::all(meshes).objects.difference(&dirty) {
-                let [old, new] = audiences.each_ref().map(|(mesh, audience)| {
-                    let object = mesh.parsed(key)?;
-                    let mut conditions = audience.conditions(&object);
-                    conditions.extend(audience.effective(&object, false));
-                    conditions.extend(mesh.conflicted_condition(key));
-                    conditions.extend(mesh.peering_conditions(key));
-                    conditions
-                        .extend(route_conditions_with(&mut Resolver::new(mesh), key).concat());
-                    let problems = references::check(mesh, mesh, std::slice::from_ref(key));
-                    // The name that a message suggests may be that of any Service.
-                    let text = format!("{conditions:?} {problems:?}");
-                    Some(String::from_iter(
-                        text.split(" (did you mean ")
-                            .enumerate()
-                            .map(|(index, part)| {
-                                part.split_once("?)")
-                                    .filter(|_| index > 0)
-                                    .map_or(part, |(_, rest)| rest)
-                            }),
-                    ))
-                });
-                assert_eq!(old, new, "{key}");
-                compared += 1;
-            }
-        });
+        for_random_changes(|before, after| compared += compare_other_objects(before, after));
         assert!(compared > 1000, "{compared}");
+    }
+
+    #[test]
+    fn a_new_split_by_another_namespace_refreshes_the_policies_of_its_backends() {
+        let mut log = TestLog::new();
+        log.set_level(xds_api::node::LEVEL);
+        let policy = |service: &str, field: &str| {
+            format!(
+                "{{apiVersion: maille.dev/v1alpha1, kind: TrafficPolicy, metadata: {{name: {service}}}, spec: {{targetRef: {{name: {service}}}, {field}}}}}\n---\n"
+            )
+        };
+        let objects = [
+            service("web"),
+            service("canary"),
+            policy("web", "failover: OtherClusters"),
+            policy("canary", "timeout: 1s"),
+            "{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: edge, namespace: edge}, spec: {gatewayClassName: maille, listeners: [{name: http, port: 80, protocol: HTTP}]}}\n---\n".to_owned(),
+            "{apiVersion: gateway.networking.k8s.io/v1beta1, kind: ReferenceGrant, metadata: {name: edge}, spec: {from: [{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: edge}], to: [{group: '', kind: Service}]}}".to_owned(),
+        ];
+        log.put(&objects.concat()).into_result().unwrap();
+        let before = log.state.mesh().clone();
+        let split = "{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: split, namespace: edge}, spec: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: web, namespace: default, port: 80}, {name: canary, namespace: default, port: 80}]}]}}";
+        log.put(split).into_result().unwrap();
+        let after = log.state.mesh();
+
+        let failover = Name::new("default", "web");
+        assert_ne!(
+            before.failover_gaps(&failover),
+            after.failover_gaps(&failover)
+        );
+        compare_other_objects(&before, after);
     }
 }

@@ -48,7 +48,12 @@ pub(super) fn failover_gaps(mesh: &Mesh, object: &AnyObject) -> Vec<(String, Str
     let namespace = &key.name.namespace;
     let is_policy =
         matches!(object, AnyObject::TrafficPolicy(it) if it.spec.failover != Failover::None);
-    let is_relevant = object.route().is_some() || key.kind().name().ends_with("Policy");
+    // Only a Service's own routes report its gaps. Finding them visits all its gateways' routes.
+    let has_service_parent = object.route().is_some_and(|route| {
+        let mut parents = route.parents().iter();
+        parents.any(|parent| parent.service(&key.name).is_some())
+    });
+    let is_relevant = has_service_parent || key.kind().name().ends_with("Policy");
     if !is_policy && (!is_relevant || mesh.failover_ports(namespace).is_empty()) {
         return Vec::new();
     }
