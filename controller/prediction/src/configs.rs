@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use proxy_rules::edge::trusted_headers::TrustedHeaders;
 use proxy_rules::snapshot::{
     Cluster, EgressPolicy, Endpoints, Gateway, GatewaySnapshot, InboundResource, Listener, Routes,
 };
@@ -35,6 +36,8 @@ pub(crate) struct Configs<'a> {
     resources: HashMap<ResourceKey, Option<ResourceValue>>,
     /// By namespace.
     egress: HashMap<(View, String), Option<Arc<EgressPolicy>>>,
+    /// By Gateway.
+    trusted_headers: HashMap<(View, Name), Rc<TrustedHeaders>>,
 }
 
 impl<'a> Configs<'a> {
@@ -44,6 +47,7 @@ impl<'a> Configs<'a> {
             meshes: HashMap::new(),
             resources: HashMap::new(),
             egress: HashMap::new(),
+            trusted_headers: HashMap::new(),
         }
     }
 
@@ -163,15 +167,37 @@ impl<'a> Configs<'a> {
         name: &Name,
         host: &str,
     ) -> Option<GatewaySnapshot> {
-        let gateway = self.gateway(view, name)?;
-        let mut shards = vec![Arc::default(); SHARDS.into()];
         // A `Host` header can be far longer than any name that a route lists.
         let wildcards = host
             .match_indices('.')
             .filter(|(dot, _)| host.len() - dot <= MAX_HOST_BYTES)
             .map(|(dot, _)| format!("*{}", &host[dot..]));
-        for hostname in wildcards.chain([host.to_owned(), ANY_HOST.to_owned()]) {
-            let number = shard_of(&hostname);
+        let hostnames = wildcards.chain([host.to_owned(), ANY_HOST.to_owned()]);
+        self.gateway_with(view, name, hostnames.map(|hostname| shard_of(&hostname)))
+    }
+
+    /// Returns the headers that a Gateway's backends trust. This translates all its shards.
+    pub(crate) fn trusted_headers(&mut self, view: View, name: &Name) -> Rc<TrustedHeaders> {
+        let key = (view, name.clone());
+        if let Some(known) = self.trusted_headers.get(&key) {
+            return Rc::clone(known);
+        }
+        let served = self.gateway_with(view, name, 0..SHARDS);
+        let found = Rc::new(served.as_ref().map(TrustedHeaders::new).unwrap_or_default());
+        self.trusted_headers.insert(key, Rc::clone(&found));
+        found
+    }
+
+    /// Returns a Gateway whose other shards are empty.
+    fn gateway_with(
+        &mut self,
+        view: View,
+        name: &Name,
+        numbers: impl Iterator<Item = u8>,
+    ) -> Option<GatewaySnapshot> {
+        let gateway = self.gateway(view, name)?;
+        let mut shards = vec![Arc::default(); SHARDS.into()];
+        for number in numbers {
             let shard = shard_name(&name.namespace, &name.name, number);
             if let Some(ResourceValue::Shard(shard)) = self.get(view, TypeUrl::Route, &shard, "") {
                 shards[usize::from(number)] = shard;

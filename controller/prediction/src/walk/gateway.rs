@@ -6,6 +6,7 @@ mod requests;
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::ControlFlow;
 
+use http::header::HOST;
 use proxy_rules::failure::Failure;
 use proxy_rules::policy::ClientAttributes;
 use proxy_rules::snapshot::{
@@ -39,6 +40,8 @@ struct Edge<'a> {
     listener: &'a GatewayListener,
     /// The client's address, after the trusted hops.
     address: IpAddr,
+    /// Whether the client has sent any header but `Host`.
+    has_headers: bool,
 }
 
 impl Edge<'_> {
@@ -191,7 +194,9 @@ impl Walk<'_, '_> {
         };
         let address = client.address_for(SOME_CLIENT);
         branch.unknowns.address = address.is_none();
+        let mut names = probe.head.iter().flat_map(|head| head.headers.keys());
         let edge = Edge {
+            has_headers: names.any(|name| name != HOST),
             sender,
             gateway: ObjectKey::new(Kind::Gateway, name.clone()),
             port: port.port,

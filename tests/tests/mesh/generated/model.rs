@@ -171,6 +171,9 @@ impl<'a> Model<'a> {
             .iter()
             .flat_map(|it| it.protectors(&routes, &request));
         steps.extend(protecting.map(|it| access::Step::new(|kind| self.of_rule(kind, &it))));
+        if selected.is_some_and(|it| self.trusts_claims(&it, &routes)) {
+            request.role = "";
+        }
         if !self.pass_gateway(&steps, &mut request) {
             return;
         }
@@ -187,6 +190,14 @@ impl<'a> Model<'a> {
         if self.count_and_log_in(&steps, &mut request) {
             self.follow(&rule, &[], request);
         }
+    }
+
+    /// Returns whether any rule of the gateway copies claims for one of this rule's backends.
+    fn trusts_claims(&self, rule: &Rule<'a>, routes: &[&'a Value]) -> bool {
+        let mut verifying = rules::rules(routes);
+        verifying.retain(|it| !self.of_rule("JWTPolicy", it).is_empty());
+        let mut trusting = verifying.iter().flat_map(Rule::used_backends);
+        trusting.any(|it| rule.used_backends().contains(&it))
     }
 
     /// Applies a rule's filters and faults, and sends the request to its backends.

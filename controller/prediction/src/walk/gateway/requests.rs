@@ -12,7 +12,7 @@ use proxy_rules::edge::{host, path};
 use proxy_rules::failure::Failure;
 use proxy_rules::filter::FORWARDED_FOR;
 use proxy_rules::redirect::ListenerOrigin;
-use proxy_rules::snapshot::{Gateway, GatewayPolicy, VirtualHost};
+use proxy_rules::snapshot::{Gateway, GatewayPolicy, Route, VirtualHost};
 
 use super::Edge;
 use super::http_policy::forget_added_headers;
@@ -171,6 +171,7 @@ impl Walk<'_, '_> {
             .as_ref()
             .map(|head| hosts.policies(position, head))
             .unwrap_or_default();
+        self.remove_forged_headers(branch, edge, routed.route, &policies);
         for policy in &policies {
             self.admit_at_edge(branch, edge, policy, target)?;
         }
@@ -211,6 +212,28 @@ impl Walk<'_, '_> {
         }
         self.respond_by_policy(branch, edge, &settings, routed)?;
         self.rewrite(branch, edge, &settings, routed.route)
+    }
+
+    /// Removes the headers that claims or authorizers set for the route's backends on any rule.
+    fn remove_forged_headers(
+        &mut self,
+        branch: &mut Branch,
+        edge: &Edge<'_>,
+        route: &Route,
+        policies: &[&Arc<GatewayPolicy>],
+    ) {
+        // The search reads every route of the Gateway, so skip it if the client sent no header.
+        let Some(head) = branch.head.as_mut().filter(|_| edge.has_headers) else {
+            return;
+        };
+        let of_listener = edge.listener.policy.as_ref();
+        let verified_by = of_listener.and_then(|policy| policy.access.jwt.as_deref());
+        let all = of_listener.into_iter().chain(policies.iter().copied());
+        let checks =
+            Vec::from_iter(all.flat_map(|policy| policy.access.auth_checks.iter().cloned()));
+        self.configs
+            .trusted_headers(edge.sender.view, &edge.gateway.name)
+            .remove_forged(route, verified_by, &checks, &mut head.headers);
     }
 }
 

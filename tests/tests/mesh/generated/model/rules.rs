@@ -41,6 +41,10 @@ pub(super) fn rules<'a>(routes: &[&'a Value]) -> Vec<Rule<'a>> {
     routes.iter().flat_map(of_route).collect()
 }
 
+fn backend_key(backend: &Value) -> (&Value, &Value) {
+    (&backend["name"], &backend["kind"])
+}
+
 pub(super) fn select<'a>(routes: &[&'a Value], request: &Request<'_>) -> Option<Rule<'a>> {
     let admits_grpc = |it: &Match<'_>| {
         let mut rivals = routes.iter().filter(|route| route["kind"] == "HTTPRoute");
@@ -115,15 +119,18 @@ impl<'a> Rule<'a> {
         local.map(|it| text(&it["name"])).collect()
     }
 
+    /// Returns the name and the kind of each backend that gets traffic.
+    pub(super) fn used_backends(&self) -> Vec<(&'a Value, &'a Value)> {
+        let backends = items(&self.rule["backendRefs"]).iter();
+        let used = backends.filter(|it| it["weight"] != 0);
+        used.map(backend_key).collect()
+    }
+
     /// Returns the rules whose policies a gateway applies to a request that this rule routes.
     pub(super) fn protectors(&self, routes: &[&'a Value], request: &Request<'_>) -> Vec<Rule<'a>> {
-        let key = |it: &'a Value| (&it["name"], &it["kind"]);
-        let used = items(&self.rule["backendRefs"])
-            .iter()
-            .filter(|it| it["weight"] != 0);
-        let backends: Vec<_> = used.map(key).collect();
+        let backends = self.used_backends();
         let shares_backend = |other: &Rule<'a>| {
-            let mut named = items(&other.rule["backendRefs"]).iter().map(key);
+            let mut named = items(&other.rule["backendRefs"]).iter().map(backend_key);
             named.any(|it| backends.contains(&it))
         };
         // A gRPC method's exception holds under every content type, whichever rule routes it.
