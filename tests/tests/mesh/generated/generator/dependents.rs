@@ -72,7 +72,10 @@ impl Generator {
         let reads_paths = |object: &Value| {
             let spec = &object["spec"];
             let target = spec["targetRef"]["kind"].as_str().unwrap_or_default();
-            target.ends_with("Route") || spec.to_string().to_lowercase().contains("paths")
+            // An authorizer is sent the path.
+            object["kind"] == "ExternalAuthPolicy"
+                || target.ends_with("Route")
+                || spec.to_string().to_lowercase().contains("paths")
         };
         if self.objects.iter().any(reads_paths) {
             return;
