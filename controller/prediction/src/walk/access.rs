@@ -130,6 +130,7 @@ impl Walk<'_, '_> {
             head.extensions.remove::<Claims>();
             head.extensions.remove::<UnknownClaims>();
         }
+        let mut has_used_password = false;
         for check in checks {
             let cause = Cause::check(site.enforcer.mesh, check);
             self.note_support(branch, site.enforcer, &cause);
@@ -158,7 +159,10 @@ impl Walk<'_, '_> {
                 continue;
             }
             let subject = match &check.method {
-                AuthMethod::Basic(_) => "the password",
+                AuthMethod::Basic(_) => {
+                    has_used_password |= is_certain;
+                    "the password"
+                }
                 AuthMethod::External(external) => {
                     forget_granted_headers(branch, external);
                     "the authorizer's answer"
@@ -179,6 +183,10 @@ impl Walk<'_, '_> {
                 format!("{subject} decides"),
             );
             branch.assume(format!("{cause} admits it"));
+        }
+        // A proxy forwards no password, but every check sees it.
+        if let Some(head) = branch.head.as_mut().filter(|_| has_used_password) {
+            head.headers.remove(AUTHORIZATION);
         }
         ControlFlow::Continue(())
     }
