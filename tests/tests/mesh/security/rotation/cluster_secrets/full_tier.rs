@@ -6,7 +6,7 @@ use maille_tests::identity::TestIdentity;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::transport::Channel;
 
-use super::intruder::forge;
+use super::intruder::forge_workload;
 use super::*;
 use crate::security::secrets::write_root;
 
@@ -49,10 +49,18 @@ async fn a_removed_controller_opens_nothing_and_gets_no_certificate_accepted() -
     .await?;
     let traffic = MixedTraffic::start(&cluster).await?;
     let server = start_server(&cluster, SidecarKind::Native, "target").await?;
-    let (stolen, forged) = (
-        secrets(&cluster, 2),
-        forge(&root.path().join("root"), FORGED)?,
-    );
+    let stolen = secrets(&cluster, 2);
+    let observer = identity::obtain(&cluster, NAMESPACE, "observer").await?;
+    let stream = observer
+        .connect(server.1.mesh, "80.maille", b"maille-tcp")
+        .await?;
+    let genuine = stream
+        .get_ref()
+        .1
+        .peer_certificates()
+        .context("no certificate")?;
+    let forged = forge_workload(&root.path().join("root"), &genuine[0], FORGED)?;
+    drop(stream);
     let open = identity::channel(forged.tls(b"h2")?, cluster.controllers[0].address("xds")).await?;
     wait::until("the forgery works", STATUS_TIMEOUT, async || {
         call(&forged, &server).await

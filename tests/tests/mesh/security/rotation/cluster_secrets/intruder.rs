@@ -1,15 +1,47 @@
 //! A client that signs its own certificates with stolen keys, and trusts any server.
 
 use maille_tests::identity::TestIdentity;
-use rcgen::{CertificateParams, DnType, Issuer, KeyPair, SanType};
+use rcgen::{Certificate, CertificateParams, DnType, Issuer, KeyPair, SanType};
 use tonic::transport::Channel;
 
 use super::*;
 
 /// Signs a certificate for `uri` with the CA in the files `CA.crt` and `CA.key`.
-pub(super) fn forge(ca: &Path, uri: &str) -> anyhow::Result<TestIdentity> {
+fn forge(ca: &Path, uri: &str) -> anyhow::Result<TestIdentity> {
+    sign(&read_issuer(ca)?, None, uri)
+}
+
+/// Like [`forge`], through an intermediate that names the mesh of the certificate `genuine`.
+/// Controllers refuse any other as that of another mesh.
+pub(super) fn forge_workload(
+    root: &Path,
+    genuine: &[u8],
+    uri: &str,
+) -> anyhow::Result<TestIdentity> {
+    let (_, leaf) = x509_parser::parse_x509_certificate(genuine)?;
+    let unit = leaf.issuer().iter_organizational_unit().next();
+    let mesh = unit.context("the issuer names no mesh")?.as_str()?;
+    let (key, mut params) = (KeyPair::generate()?, CertificateParams::default());
+    params
+        .distinguished_name
+        .push(DnType::OrganizationalUnitName, mesh);
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(0));
+    params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
+    let intermediate = params.signed_by(&key, &read_issuer(root)?)?;
+    sign(&Issuer::new(params, key), Some(intermediate), uri)
+}
+
+fn read_issuer(ca: &Path) -> anyhow::Result<Issuer<'static, KeyPair>> {
     let read = |extension| std::fs::read_to_string(ca.with_extension(extension));
-    let issuer = Issuer::from_ca_cert_pem(&read("crt")?, KeyPair::from_pem(&read("key")?)?)?;
+    let key = KeyPair::from_pem(&read("key")?)?;
+    Ok(Issuer::from_ca_cert_pem(&read("crt")?, key)?)
+}
+
+fn sign(
+    issuer: &Issuer<'_, KeyPair>,
+    intermediate: Option<Certificate>,
+    uri: &str,
+) -> anyhow::Result<TestIdentity> {
     let (key, mut params) = (KeyPair::generate()?, CertificateParams::default());
     params
         .distinguished_name
@@ -19,7 +51,8 @@ pub(super) fn forge(ca: &Path, uri: &str) -> anyhow::Result<TestIdentity> {
         .push(DnType::OrganizationName, "maille:admin");
     params.subject_alt_names.push(SanType::URI(uri.try_into()?));
     params.key_usages = vec![rcgen::KeyUsagePurpose::DigitalSignature];
-    let chain = vec![params.signed_by(&key, &issuer)?.der().to_vec().into()];
+    let certificates = std::iter::once(params.signed_by(&key, issuer)?).chain(intermediate);
+    let chain = certificates.map(|it| it.der().to_vec().into()).collect();
     TestIdentity::new(
         "intruder",
         api::CertifyResponse {
