@@ -72,8 +72,8 @@ impl Generator {
         let reads_paths = |object: &Value| {
             let spec = &object["spec"];
             let target = spec["targetRef"]["kind"].as_str().unwrap_or_default();
-            // An authorizer is sent the path.
-            object["kind"] == "ExternalAuthPolicy"
+            // Only Envoy normalizes the path for an authorizer.
+            (object["kind"] == "ExternalAuthPolicy" && may_apply_to_envoy(spec))
                 || target.ends_with("Route")
                 || spec.to_string().to_lowercase().contains("paths")
         };
@@ -87,4 +87,10 @@ impl Generator {
             }
         }
     }
+}
+
+/// Returns whether a policy may apply to `old`, the server that has an Envoy.
+fn may_apply_to_envoy(spec: &Value) -> bool {
+    let covers_namespace = spec["targetRef"].is_null() && spec["selector"].is_null();
+    covers_namespace || spec["routedBackends"] == "Enforce" || spec.to_string().contains(r#""old""#)
 }
