@@ -169,8 +169,8 @@ mod full_tier {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_running_mesh_moves_under_vault_and_renews_without_a_failed_request()
     -> anyhow::Result<()> {
-        // Vault also binds the next port, which may be reserved on 127.0.0.1.
-        let vault = Vault::start(([127, 0, 0, 2], ports::free().port()).into()).await?;
+        // Vault also binds the next port, which another test may get, so each has its own address.
+        let vault = Vault::start(([127, 0, 0, 3], ports::free().port()).into()).await?;
         let section = create_app_role(&vault).await?;
         // Each root is due two minutes after it was signed.
         let external = json!({"vault": section, "lifetime": "30d", "renewBefore": "719h58m"});
