@@ -13,6 +13,7 @@ use maille_tests::gateway::GATEWAY;
 use serde_json::Value;
 
 use super::call::{Call, Client, Credential, Delivery, Ending, Protocol};
+use super::world::CALLED;
 use rules::Rule;
 pub(super) use server::UNCOUNTED;
 
@@ -238,7 +239,7 @@ impl<'a> Model<'a> {
             "ExternalAuthPolicy",
             "RateLimitPolicy",
         ];
-        let inner = super::world::CALLED
+        let inner = CALLED
             .iter()
             .flat_map(|it| rules::rules(&self.routes("shop", it)));
         let inner: Vec<Rule<'a>> = inner.collect();
@@ -256,6 +257,22 @@ impl<'a> Model<'a> {
         let is_backend = routed.iter().any(|it| it.backends().contains(&service));
         setting(service)
             .unwrap_or(setting("web") == Some(true) && is_backend && !has_stricter_policy)
+    }
+
+    /// Returns whether a Service counts as a version of `web`, and may therefore use its export.
+    fn is_version(&self, service: &str) -> bool {
+        let mut routed = rules::rules(&self.routes("shop", "web"));
+        routed.retain(|it| !it.backends().is_empty());
+        let competes = |rule: &Rule<'a>| {
+            let mut rivals = routed.iter().filter(|it| it.shares_requests(rule));
+            rivals.any(|it| it.backends().contains(&service))
+        };
+        let mut original = routed.iter().filter(|it| it.backends().contains(&"web"));
+        let is_canary = original.any(competes)
+            || (routed.iter().all(competes) && routed.iter().any(Rule::is_catch_all));
+        let others = CALLED.iter().filter(|it| !["web", service].contains(it));
+        let mut others = others.flat_map(|it| rules::rules(&self.routes("shop", it)));
+        is_canary && !others.any(|it| it.backends().contains(&service))
     }
 
     fn call_service(&mut self, service: &'a str, is_import: bool, mut request: Request<'a>) {
@@ -284,7 +301,8 @@ impl<'a> Model<'a> {
                 let is_encrypted = request.is_opaque && request.is_routed;
                 self.serve(server::workload_of(service), request.clone());
                 // To a gateway, a denied handshake looks like an unreachable endpoint.
-                if is_encrypted && fails_over && self.expected.endings.contains(&Ending::Closed) {
+                let is_denied = is_encrypted && self.expected.endings.contains(&Ending::Closed);
+                if is_denied && fails_over && (service == "web" || self.is_version(service)) {
                     self.expected.is_unknowable = true;
                     self.deliver("remote", &request);
                 }

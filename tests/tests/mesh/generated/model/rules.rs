@@ -112,6 +112,23 @@ impl<'a> Rule<'a> {
         listed.iter().map(parse).collect()
     }
 
+    /// Returns whether both rules are in one route, and have a match with one path and method.
+    pub(super) fn shares_requests(&self, other: &Rule<'a>) -> bool {
+        let targets = |rule: &Rule<'a>| {
+            let matches = rule.matches().into_iter();
+            matches.map(|it| (it.kind, it.path, it.method))
+        };
+        std::ptr::eq(self.route, other.route)
+            && targets(self).any(|ours| targets(other).any(|theirs| ours == theirs))
+    }
+
+    pub(super) fn is_catch_all(&self) -> bool {
+        let matches = self.matches();
+        let is_root = |it: &Match<'_>| it.kind == PathKind::Prefix && it.path.is_empty();
+        matches.iter().all(|it| !it.needs_header && !it.needs_query)
+            && matches.iter().any(|it| is_root(it) && it.method.is_none())
+    }
+
     /// Returns the names of the Services, without imports.
     pub(super) fn backends(&self) -> Vec<&'a str> {
         let backends = items(&self.rule["backendRefs"]).iter();
