@@ -322,10 +322,14 @@ impl<'a, P: Platform> Runner<'a, P> {
         }
         wait::until("the mesh is restored", TIMEOUT, async || {
             self.refresh_destinations().await?;
+            // The set of clients that fail shows which proxy is at fault.
+            let mut problems = Vec::new();
             for (client, progress) in self.scenario.clients.iter().zip(self.load.progress()) {
-                let is_correct = progress.correct_rounds >= ROUNDS_PER_STEP;
-                ensure!(is_correct, "{}: {}", client.name, progress.last_problem);
+                if progress.correct_rounds < ROUNDS_PER_STEP {
+                    problems.push(format!("{}: {}", client.name, progress.last_problem));
+                }
             }
+            ensure!(problems.is_empty(), "{}", problems.join("; "));
             Ok(())
         })
         .await
