@@ -21,7 +21,8 @@ const TAP_SECONDS: u64 = 30;
 const KILL_SECONDS: u64 = 300;
 /// How long a killed controller stays down.
 const DOWN_SECONDS: u64 = 20;
-/// The controller that is never killed, so that a slow leak has the whole run to show.
+/// The controller that is never killed, so that a slow leak has the whole run to show. It leads
+/// between the kills: a leader does more work, and the quarters of the run must be comparable.
 pub(crate) const SURVIVOR: usize = 2;
 /// The short-lived servers that run beside the permanent one.
 const EXTRA_SERVERS: usize = 2;
@@ -80,9 +81,14 @@ impl Disturbances {
             self.killed = Some(victim);
         }
         let is_due = |_: &mut usize| second % KILL_SECONDS == KILL_SECONDS / 2 + DOWN_SECONDS;
-        self.killed
-            .take_if(is_due)
-            .map_or(Ok(()), |index| cluster.start(index))
+        if let Some(index) = self.killed.take_if(is_due) {
+            cluster.start(index)?;
+        }
+        if second == 1 || second % KILL_SECONDS == KILL_SECONDS / 2 + 2 * DOWN_SECONDS {
+            let name = &cluster.controllers[SURVIVOR].name;
+            cluster.cli(&["members", "transfer", name]).await?;
+        }
+        Ok(())
     }
 
     /// Starts a server with a new name and identity, and stops the oldest gracefully.
