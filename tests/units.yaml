@@ -90,7 +90,8 @@
       tests: [mesh::policies::lifecycle::full_tier::policies_hold_in_random_life_cycles]
       # Each part starts at a random seed.
       parts: [&quarter {LIFECYCLE_SEQUENCES: "50"}, *quarter, *quarter, *quarter]
-    - {name: life-cycle-variants, tier: full, tests: [mesh::policies::lifecycle::full_tier]}
+    # Each test runs four meshes, which need a core.
+    - {name: life-cycle-variants, tier: full, class: exclusive, tests: [mesh::policies::lifecycle::full_tier]}
     - {name: accidents, tier: full, class: waiting, tests: [mesh::accidents::drill::full_tier]}
     # In CI, interop/gateway compares fixed Ingresses with nginx.
     - {name: ingresses, tier: full, tests: [mesh::gateway::nginx::generated]}
