@@ -125,9 +125,14 @@ impl Dependents {
     }
 
     fn add_services(&mut self, mesh: &Mesh, affected: &Affected) {
+        let mut subsets = BTreeSet::new();
         for service in &affected.services {
-            self.services.extend(mesh.with_subsets(service));
+            // The subsets of a subset are already there.
+            if !subsets.contains(service) {
+                subsets.extend(mesh.with_subsets(service));
+            }
         }
+        self.services.extend(subsets);
         for workload in &affected.servers {
             self.services.extend(mesh.services_of(workload));
         }

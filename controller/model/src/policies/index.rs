@@ -94,7 +94,9 @@ impl Mesh {
     pub fn policies_guarding(&self, service: &Name) -> BTreeSet<&ObjectKey> {
         let mut found = BTreeSet::new();
         let mut supersets = vec![service];
-        if let Some(spec) = self.service(service) {
+        // Thousands of Services may share a selector, and most namespaces have no such policy.
+        let spec = self.service(service);
+        if let Some(spec) = spec.filter(|_| self.has_server_policies(&service.namespace)) {
             found.extend(self.policies_matching(&service.namespace, &spec.selector));
             supersets.extend(self.services_selecting(&service.namespace, &spec.selector));
         }
