@@ -86,7 +86,8 @@ impl Disturbances {
         }
         if second == 1 || second % KILL_SECONDS == KILL_SECONDS / 2 + 2 * DOWN_SECONDS {
             let name = &cluster.controllers[SURVIVOR].name;
-            cluster.cli(&["members", "transfer", name]).await?;
+            let output = cluster.cli(&["members", "transfer", name]).await?;
+            ensure!(output.code == Some(0), "{output:?}");
         }
         Ok(())
     }
