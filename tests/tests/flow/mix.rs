@@ -6,6 +6,7 @@
 mod plan;
 
 use std::collections::HashMap;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use futures_util::future::try_join_all;
@@ -44,6 +45,7 @@ async fn check(entry: Entry) -> anyhow::Result<()> {
 /// Runs one mix. Fails unless every stream delivers exactly its bytes.
 pub(crate) async fn run(client: &Client, seed: u64, limits: MixLimits) -> anyhow::Result<()> {
     let (stall, mut stalled) = (CancellationToken::new(), RunningStreams::default());
+    let started = Instant::now();
     for (number, wave) in plan::generate(seed, limits).into_iter().enumerate() {
         let open =
             |plan: &StreamPlan| client.open(plan.protocol, [plan.upload.size, plan.download.size]);
@@ -59,13 +61,14 @@ pub(crate) async fn run(client: &Client, seed: u64, limits: MixLimits) -> anyhow
             group.plans.insert(task.id(), plan);
         }
         flowing
-            .join(client)
+            .join(client, Duration::ZERO)
             .await
             .with_context(|| format!("wave {number}"))?;
         client.progress.await_backpressure().await?;
     }
     stall.cancel();
-    stalled.join(client).await.context("after the stall")
+    let resumed = stalled.join(client, started.elapsed());
+    resumed.await.context("after the stall")
 }
 
 #[derive(Default)]
@@ -75,11 +78,12 @@ struct RunningStreams {
 }
 
 impl RunningStreams {
-    /// Waits for all streams. An error includes the plan of one that failed or is blocked.
-    async fn join(mut self, client: &Client) -> anyhow::Result<()> {
+    /// Waits for all streams, which have stalled for at most `stall`. An error includes the plan of
+    /// one that failed or is blocked.
+    async fn join(mut self, client: &Client, stall: Duration) -> anyhow::Result<()> {
         while let Some(&example) = self.plans.values().next() {
             let next = async { Ok(self.tasks.join_next_with_id().await.context("no task")??) };
-            let next = client.progress.unless_blocked(next).await;
+            let next = client.progress.unless_blocked_after(stall, next).await;
             let count = self.plans.len();
             let (id, result) =
                 next.with_context(|| format!("{count} streams, such as {example:?}"))?;

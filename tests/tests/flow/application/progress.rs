@@ -35,9 +35,22 @@ impl Progress {
         &self,
         work: impl Future<Output = anyhow::Result<T>>,
     ) -> anyhow::Result<T> {
+        self.unless_blocked_after(Duration::ZERO, work).await
+    }
+
+    /// Like [`Self::unless_blocked`], for streams that resume after a stall of this length.
+    ///
+    /// Linux drops small segments that overfill a receive buffer. Their sender backs off
+    /// exponentially, so its next retransmission may be as far away as the stall was long.
+    pub(crate) async fn unless_blocked_after<T>(
+        &self,
+        stall: Duration,
+        work: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<T> {
+        let limit = BLOCKED_AFTER + stall;
         tokio::select! {
             result = work => result,
-            () = self.still_for(BLOCKED_AFTER) => bail!("blocked for {BLOCKED_AFTER:?}"),
+            () = self.still_for(limit) => bail!("blocked for {limit:?}"),
         }
     }
 
