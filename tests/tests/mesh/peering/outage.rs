@@ -85,9 +85,13 @@ async fn traffic_outlives_both_control_planes_and_a_restart_of_its_proxies() -> 
     east.export().await?;
     west.listen_for_import().await?;
     await_status(west.import, 200).await?;
+    // A write may fall between two resource types. Routes and listeners arrive after endpoints.
+    let route = "RouteConfiguration\x12\x16shop/web.clusterset:80";
+    let export_in_listener = "\x03\x0bshop/web:80";
     for (proxy, text) in [
         (&west.mesh.caller, "web@east.test"),
-        (&east.gateways[0], "shop/web:80"),
+        (&west.mesh.caller, route),
+        (&east.gateways[0], export_in_listener),
     ] {
         await_stored(proxy, text).await?;
     }

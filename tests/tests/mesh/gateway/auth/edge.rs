@@ -204,13 +204,19 @@ pub(super) async fn check_outages(
         .await?;
     let data = fixture.proxy.config_path().with_file_name("data");
     wait::until("the gateway has stored its config", TIMEOUT, async || {
-        let files = std::fs::read_dir(&data)?.flatten();
-        let stored = Vec::from_iter(files.filter_map(|it| std::fs::read(it.path()).ok()));
-        let stored = String::from_utf8_lossy(&stored.concat()).into_owned();
-        // The policy also names its authorizer, and is stored before that one's endpoints.
-        let endpoints = "ClusterLoadAssignment\x12\x0cshop/late:80";
-        let missing = [endpoints, "shop/staff", "$apr1$"].map(|it| !stored.contains(it));
-        ensure!(!missing.contains(&true), "missing: {missing:?}");
+        // The authorizer's resources arrive one type at a time, and a write may fall between them.
+        for (file, text) in [
+            ("configuration", "shop/staff"),
+            ("configuration", "Cluster\x12\x0cshop/late:80"),
+            ("configuration", "ClusterLoadAssignment\x12\x0cshop/late:80"),
+            ("configuration", "Listener\x12\x10out/late.shop:80"),
+            ("configuration", "RouteConfiguration\x12\x0cshop/late:80"),
+            ("client-keys", "$apr1$"),
+        ] {
+            let stored = std::fs::read(data.join(file))?;
+            let is_stored = String::from_utf8_lossy(&stored).contains(text);
+            ensure!(is_stored, "{file} lacks {text:?}");
+        }
         Ok(())
     })
     .await?;
