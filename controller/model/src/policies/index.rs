@@ -90,7 +90,8 @@ impl Mesh {
         found
     }
 
-    /// Returns the policies that may protect the calls to a Service, whichever workloads it has.
+    /// Returns the server policies that may protect the calls to a Service, whichever workloads it
+    /// has. Callers must ignore policies of other kinds, which the result may include.
     pub fn policies_guarding(&self, service: &Name) -> BTreeSet<&ObjectKey> {
         let mut found = BTreeSet::new();
         let mut supersets = vec![service];

@@ -13,6 +13,8 @@ use crate::TIMEOUT;
 const FILLED_AFTER: Duration = Duration::from_millis(500);
 /// Streams that are still for this long are blocked, even on a busy machine.
 const BLOCKED_AFTER: Duration = Duration::from_secs(30);
+/// Linux's longest retransmission timeout, `TCP_RTO_MAX`.
+const MAX_TCP_BACKOFF: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A count of the reads and writes on all streams of a client.
@@ -47,7 +49,7 @@ impl Progress {
         stall: Duration,
         work: impl Future<Output = anyhow::Result<T>>,
     ) -> anyhow::Result<T> {
-        let limit = BLOCKED_AFTER + stall;
+        let limit = BLOCKED_AFTER + stall.min(MAX_TCP_BACKOFF);
         tokio::select! {
             result = work => result,
             () = self.still_for(limit) => bail!("blocked for {limit:?}"),
