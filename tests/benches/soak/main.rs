@@ -1,6 +1,6 @@
-//! An hour of traffic through a mesh that never rests: five-minute certificates, workloads and pods
-//! that are replaced, policy changes, taps, a gateway, a peering, and a controller that is killed
-//! every five minutes. Fails if a request does, or if a process keeps growing.
+//! Two hours of traffic through a mesh that never rests: five-minute certificates, workloads and
+//! pods that are replaced, policy changes, taps, a gateway, a peering, and a controller that is
+//! killed every five minutes. Fails if a request does, or if a process keeps growing.
 //!
 //! Run it with `make bench ARGS=soak`. `SOAK_MINUTES` changes its length.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
@@ -19,7 +19,9 @@ use crate::disturbances::Disturbances;
 use crate::sites::Sites;
 use crate::usage::UsageLog;
 
-const MINUTES: u64 = 60;
+/// Growth is measured from the middle of the second quarter. The statistics take until then, about
+/// 45 minutes, to reach their limit.
+const MINUTES: u64 = 120;
 /// The requests a second on each path.
 const RATE: u32 = 20;
 /// The seconds between two samples of the processes' usage.

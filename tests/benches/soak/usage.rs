@@ -16,8 +16,10 @@ const RESOURCES: [(&str, u64); 4] = [
     ("memory without statistics, KiB", 1_024),
     ("statistics, KiB", 9 * 1_024),
     ("descriptors", 10),
-    ("disk, KiB", 1_024),
+    ("disk without the issuance log, KiB", 1_024),
 ];
+/// The controller's `RECORD_BYTES`. It keeps a record of each certificate for months.
+const ISSUANCE_RECORD_BYTES: u64 = 500;
 const NOISE_PERCENT: u64 = 10;
 const QUARTERS: u32 = 4;
 
@@ -33,24 +35,22 @@ impl UsageLog {
             for it in controllers.filter(|it| it.process.is_some()) {
                 // A controller that has just started has no statistics yet.
                 let statistics = it.gauge("traffic_bytes").await.unwrap_or(0) / 1_024;
-                processes.push((
-                    format!("{site} {}", it.name),
-                    it.pid()?,
-                    it.data_dir(),
-                    statistics,
-                ));
+                let issued = it.gauge("certificates_issued_total").await.unwrap_or(0);
+                let issuance_log = issued * ISSUANCE_RECORD_BYTES / 1_024;
+                let disk = disk_kib(&it.data_dir()).saturating_sub(issuance_log);
+                processes.push((format!("{site} {}", it.name), it.pid()?, disk, statistics));
             }
             let servers = mesh.servers.values().map(|server| &server.sidecar);
             let gateway = (site == "east").then_some(&sites.gateway);
             for it in servers.chain([&mesh.caller]).chain(gateway) {
-                let directory = it.config_path().with_file_name("data");
-                processes.push((format!("{site} {}", it.plan.name), it.pid()?, directory, 0));
+                let disk = disk_kib(&it.config_path().with_file_name("data"));
+                processes.push((format!("{site} {}", it.plan.name), it.pid()?, disk, 0));
             }
         }
-        for (name, pid, directory, statistics) in processes {
+        for (name, pid, disk, statistics) in processes {
             let descriptors = proc_stats::descriptors(pid)? as u64;
             let memory = proc_stats::anonymous(pid)?.saturating_sub(statistics);
-            let usage = [memory, statistics, descriptors, disk_kib(&directory)];
+            let usage = [memory, statistics, descriptors, disk];
             self.0.entry(name).or_default().push((at, usage));
         }
         Ok(())
