@@ -11,6 +11,7 @@ BINARIES := maille maille-controller maille-proxy maille-init
 BUILD := cargo build --workspace --bins --examples
 SCRIPTS := .ci/run tests/bench tests/changed tests/fuzz tests/run tests/setup tests/skew-clock \
 	tests/peers/fetch tests/peers/guest/build tests/fixtures/record docs/site/build \
+	tests/fixtures/record-log \
 	$(addprefix cli/packaging/,build build-macos common deb dist images images-dev index installers \
 		license-report licenses man notes oci pgo publish sbom sysroot)
 # tests/setup installs tools there.

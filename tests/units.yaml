@@ -50,7 +50,6 @@
       tests: [upgrades::traffic]
     - {name: rollback-hosts, tier: full, peers: *upgrade-peers, tests: [upgrades::rollback::hosts]}
     - {name: rollback-kubernetes, tier: full, peers: *upgrade-peers, tests: [upgrades::rollback::kubernetes]}
-    - {name: guard, tier: full, peers: [released, etcd, coredns, helm, kubernetes], tests: [upgrades::guard]}
     - {name: upgrades, tier: full, peers: *upgrade-peers, tests: [upgrades]}
     - {name: flow, tier: full, class: exclusive, peers: [released], tests: [flow::released]}
 

@@ -220,7 +220,3 @@ hosts:
 users:
   # The Kubernetes groups that may connect to the controllers. Cluster administrators always can.
   groups: []
-
-# The older name of `users`. The groups of both count.
-people:
-  groups: []

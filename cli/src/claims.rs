@@ -61,8 +61,7 @@ impl ControllerClaims {
                      controller copies the data from the others"
                 )
             } else {
-                "see docs/guides/backup-and-restore.md, because the others have no quorum"
-                    .to_owned()
+                "see docs/guides/disaster-recovery.md, because the others have no quorum".to_owned()
             };
             return Some(format!(
                 "the volume of the claim {claim_name} is on a node that cannot run the pod; \

@@ -61,7 +61,9 @@ pub(crate) fn rewrite(
     text: &str,
     action: InjectAction,
 ) -> Result<(String, Vec<EditResult>), InjectError> {
-    let mut current = text.to_owned();
+    // The edits find lines by their LF, so a CR without one is converted.
+    let lines = Vec::from_iter(text.split("\r\n").map(|line| line.replace('\r', "\n")));
+    let mut current = lines.join("\r\n");
     for _ in 0..MAX_PASSES {
         let mut pass = EditPass::new(&current);
         let mut budget = Budget::for_filter(current.len());

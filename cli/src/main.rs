@@ -12,11 +12,6 @@ use maille::plugin;
 
 fn main() -> ExitCode {
     xds_api::runtime::nss::use_files_and_dns();
-    // SAFETY: no other thread exists yet.
-    #[allow(unsafe_code, reason = "changes the environment")]
-    unsafe {
-        xds_api::runtime::no_proxy::remove_invalid_entries();
-    }
     let program = std::env::args_os().next().unwrap_or_default();
     let name = Path::new(&program).file_name().unwrap_or_default();
     let outcome = if name == plugin::COMPLETION_NAME {

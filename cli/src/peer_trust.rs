@@ -3,18 +3,15 @@
 use std::time::Duration;
 
 use cli_core::cluster::{Client, Cluster};
-use cli_core::failure::{Failure, Outcome};
+use cli_core::failure::{Failure, FailureContext, Outcome};
 use cli_core::printer::{eprint, pluralize};
 use tokio::time::Instant;
 use tonic::Status;
 use xds_api::maille::v1::trust_gap::Kind;
-use xds_api::maille::v1::{PeerTrustRequest, PeerTrustResponse, PeerTrustStatus, TrustGap};
-use xds_api::node::PROTECTION_LEVEL;
+use xds_api::maille::v1::{PeerTrustRequest, PeerTrustResponse, TrustGap};
 
 /// Each poll makes every peered mesh list its proxies.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The wait before the upgrade is finalized, while its result is only a warning.
-const UNFINALIZED_WAIT: Duration = Duration::from_secs(5);
 
 /// Has a controller query all peered meshes.
 pub(crate) async fn fetch(cluster: &Cluster) -> Result<PeerTrustResponse, Status> {
@@ -27,25 +24,22 @@ pub(crate) async fn fetch(cluster: &Cluster) -> Result<PeerTrustResponse, Status
     Ok(cluster.call(call).await?.into_inner())
 }
 
-/// Keeps the earlier status of each mesh whose new one only hides a gap: an old controller of it
-/// has responded, or a lagging proxy has lost its registration.
+/// Keeps the earlier status of each mesh whose new one only hides a gap, because a lagging proxy
+/// has lost its registration.
 pub(crate) fn carry_over(earlier: &PeerTrustResponse, response: &mut PeerTrustResponse) {
     for peer in &mut response.peers {
         let mut peers = earlier.peers.iter();
         let Some(before) = peers.find(|it| it.trust_domain == peer.trust_domain) else {
             continue;
         };
-        let had_receipt = !has_gap(before, Kind::Unreachable) && !has_gap(before, Kind::TooOld);
-        let has_lost_proxy =
-            has_gap(before, Kind::LaggingProxies) && peer.offline_proxies > before.offline_proxies;
-        if (had_receipt && has_gap(peer, Kind::TooOld)) || has_lost_proxy {
+        let was_lagging = before
+            .gaps
+            .iter()
+            .any(|gap| gap.kind() == Kind::LaggingProxies);
+        if was_lagging && peer.offline_proxies > before.offline_proxies {
             peer.clone_from(before);
         }
     }
-}
-
-fn has_gap(peer: &PeerTrustStatus, kind: Kind) -> bool {
-    peer.gaps.iter().any(|gap| gap.kind() == kind)
 }
 
 /// Returns a sentence for each selected gap.
@@ -64,35 +58,17 @@ pub(crate) fn describe(
 
 /// Waits until the proxies of all peered meshes have this mesh's revocations, and warns about the
 /// proxies that cannot confirm them.
-pub(crate) async fn await_revocations(
-    cluster: &Cluster,
-    level: u32,
-    mut deadline: Instant,
-) -> Outcome {
-    let is_enforced = level >= PROTECTION_LEVEL;
-    if !is_enforced {
-        deadline = deadline.min(Instant::now() + UNFINALIZED_WAIT);
-    }
+pub(crate) async fn await_revocations(cluster: &Cluster, deadline: Instant) -> Outcome {
     let (mut earlier, mut reported) = (PeerTrustResponse::default(), Vec::new());
     loop {
         let context = "cannot wait for any peered meshes";
-        let mut response = match fetch(cluster).await {
-            Ok(response) => response,
-            Err(status) if is_enforced => return Err(Failure::from_status(context, &status)),
-            Err(status) => {
-                eprint(&format!(
-                    "warning: {context}: {}",
-                    status.code().description()
-                ));
-                return Ok(());
-            }
-        };
+        let mut response = fetch(cluster).await.rpc_context(context)?;
         carry_over(&earlier, &mut response);
         earlier.clone_from(&response);
         let pending = take_pending(&mut response);
         if pending.is_empty() || Instant::now() >= deadline {
             report(&response);
-            return conclude(&pending, is_enforced);
+            return conclude(&pending);
         }
         if pending != reported {
             eprint(&format!("waiting: {}", pending.join("\nwaiting: ")));
@@ -105,9 +81,9 @@ pub(crate) async fn await_revocations(
 /// Removes the meshes that may lack a revocation, and returns why they may.
 fn take_pending(response: &mut PeerTrustResponse) -> Vec<String> {
     let is_pending = |gap: &TrustGap| match gap.kind() {
-        Kind::Unreachable | Kind::TooOld | Kind::MissingRevocations | Kind::LaggingProxies => {
-            gap.is_unsafe
-        }
+        // The mesh has confirmed nothing.
+        Kind::Unreachable | Kind::TooOld => true,
+        Kind::MissingRevocations | Kind::LaggingProxies => gap.is_unsafe,
         _ => false,
     };
     let mut pending = PeerTrustResponse::default();
@@ -120,11 +96,9 @@ fn take_pending(response: &mut PeerTrustResponse) -> Vec<String> {
 
 fn report(response: &PeerTrustResponse) {
     for peer in &response.peers {
-        if !has_gap(peer, Kind::TooOld) {
-            let proxies = pluralize(peer.proxies, "proxy", "proxies");
-            let domain = &peer.trust_domain;
-            eprint(&format!("acknowledged by {proxies} of {domain}"));
-        }
+        let proxies = pluralize(peer.proxies, "proxy", "proxies");
+        let domain = &peer.trust_domain;
+        eprint(&format!("acknowledged by {proxies} of {domain}"));
     }
     if response.offline_proxies > 0 {
         eprint(&format!(
@@ -132,23 +106,16 @@ fn report(response: &PeerTrustResponse) {
             response.offline_proxies
         ));
     }
-    let is_uncovered = |gap: &TrustGap| matches!(gap.kind(), Kind::TooOld | Kind::OfflineProxies);
-    for text in describe(response, is_uncovered) {
+    for text in describe(response, |gap| gap.kind() == Kind::OfflineProxies) {
         eprint(&format!("warning: {text}"));
     }
 }
 
-fn conclude(pending: &[String], is_enforced: bool) -> Outcome {
+fn conclude(pending: &[String]) -> Outcome {
     if pending.is_empty() {
         return Ok(());
     }
     let reasons = pending.join("\n");
-    if !is_enforced {
-        eprint(&format!(
-            "warning: {reasons}\nthis fails the command once the upgrade is finalized"
-        ));
-        return Ok(());
-    }
     let message = format!("timed out waiting for the revocation to arrive: {reasons}");
     Err(Failure::failed(message).hint(
         "the revocation is in effect in this mesh; until it arrives, block the identity there with a `Deny` AuthorizationPolicy",
@@ -157,12 +124,14 @@ fn conclude(pending: &[String], is_enforced: bool) -> Outcome {
 
 #[cfg(test)]
 mod tests {
+    use xds_api::maille::v1::PeerTrustStatus;
+
     use super::*;
 
     fn response(kinds: &[Kind]) -> PeerTrustResponse {
         let gap = |kind: &Kind| TrustGap {
             kind: (*kind).into(),
-            is_unsafe: !matches!(kind, Kind::TooOld | Kind::OfflineProxies),
+            is_unsafe: *kind != Kind::OfflineProxies,
             message: String::new(),
         };
         let peer = PeerTrustStatus {
@@ -177,22 +146,21 @@ mod tests {
     }
 
     #[test]
-    fn only_a_mesh_that_may_lack_a_revocation_fails_and_only_after_finalization() {
+    fn only_a_mesh_that_may_lack_a_revocation_fails() {
         let check = |kinds: &[Kind], expected: usize| {
             let pending = take_pending(&mut response(kinds));
             assert_eq!(pending.len(), expected, "{kinds:?}");
-            assert_eq!(conclude(&pending, true).is_ok(), expected == 0);
-            assert!(conclude(&pending, false).is_ok());
+            assert_eq!(conclude(&pending).is_ok(), expected == 0);
         };
         check(&[Kind::Unreachable], 1);
         check(&[Kind::LaggingProxies, Kind::OfflineProxies], 1);
         check(&[Kind::LinkDown, Kind::MissingRevocations], 2);
         check(&[Kind::LinkDown, Kind::UnconfirmedRoot], 0);
-        check(&[Kind::TooOld], 0);
+        check(&[Kind::TooOld], 1);
     }
 
     #[test]
-    fn neither_an_expired_lease_nor_an_old_controller_ends_a_wait() {
+    fn an_expired_lease_does_not_end_a_wait() {
         let check = |earlier: Kind, later: &[Kind], is_pending: bool| {
             let mut later = response(later);
             carry_over(&response(&[earlier]), &mut later);
@@ -200,7 +168,5 @@ mod tests {
         };
         check(Kind::LaggingProxies, &[Kind::OfflineProxies], true);
         check(Kind::LaggingProxies, &[], false);
-        check(Kind::MissingRevocations, &[Kind::TooOld], true);
-        check(Kind::Unreachable, &[Kind::TooOld], false);
     }
 }

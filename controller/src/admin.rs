@@ -10,7 +10,6 @@ mod backups;
 mod client_status;
 mod cluster;
 mod backends;
-mod finalization;
 mod usage;
 mod enforcement;
 mod health;
@@ -29,7 +28,6 @@ mod unhealthy;
 mod view;
 
 pub(crate) use backends::ObjectBackend;
-pub(crate) use backups::backup_status;
 pub(crate) use client_status::ClientStatusService;
 pub(crate) use cluster::RaftClusterBackend;
 pub(crate) use listen::{AdminListeners, AdminServices, serve};

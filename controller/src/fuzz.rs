@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use controller_ingress::{Environment, Input, ServiceLookup, Severity};
 use controller_model::manifest;
 use serde_json::{Map, Value, json};
-use xds_api::ingress::{self, Environment, Input, ServiceLookup, Severity};
 
 /// A function that accepts any input.
 pub type Target = fn(&[u8]);
@@ -68,7 +68,7 @@ fn ingresses(input: &[u8]) {
         class: None,
     }));
     let gateway = json!({"metadata": {"name": "edge", "namespace": "shop"}});
-    for translation in ingress::translate(&gateway, &inputs, &Cluster) {
+    for translation in controller_ingress::translate(&gateway, &inputs, &Cluster) {
         for object in &translation.objects {
             assert_eq!(Cluster.validate(object), Ok(()), "{object}");
             let mut rules = object["spec"]["rules"].as_array().into_iter().flatten();

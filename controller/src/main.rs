@@ -15,10 +15,5 @@ static MALLOC_CONF: &[u8; 43] = b"tcache_max:1024,tcache_gc_incr_bytes:65536\0";
 
 fn main() -> ExitCode {
     xds_api::runtime::nss::use_files_and_dns();
-    // SAFETY: no other thread exists yet.
-    #[allow(unsafe_code, reason = "changes the environment")]
-    unsafe {
-        xds_api::runtime::no_proxy::remove_invalid_entries();
-    }
     maille_controller::app::main()
 }

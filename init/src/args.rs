@@ -55,7 +55,7 @@ pub enum InterceptionMode {
     /// Use TPROXY if the proxy and the kernel support it. Otherwise use NAT, and warn.
     Auto,
     /// Use TPROXY, so that the firewall's rules for the application's ports apply. Needs a native
-    /// sidecar of 0.4.0 or later that starts with CAP_NET_RAW.
+    /// sidecar that starts with CAP_NET_RAW.
     Tproxy,
     /// Use NAT, so that the firewall sees the mesh port instead of the application's.
     Redirect,

@@ -1,7 +1,7 @@
 //! Chooses between TPROXY and NAT for a host's inbound connections.
 //!
 //! Only TPROXY lets the firewall see the application's port. It needs a transparent listener, which
-//! Envoy and sidecars before 0.4.0 do not have, so the choice follows the proxy that is running.
+//! Envoy and unprivileged sidecars lack, so the choice follows the proxy that is running.
 
 use crate::{
     args::{Args, InterceptionMode},
@@ -90,7 +90,7 @@ fn obstacle(args: &Args, last: LastProxy) -> Option<String> {
     match sockets::has_transparent_listeners(port).map(|it| it.or(was_transparent)) {
         Ok(Some(true)) => None,
         Ok(Some(false)) => Some(format!(
-            "TPROXY needs Linux 5.10 and a native sidecar of 0.4.0 or later with CAP_NET_RAW on port {port}"
+            "TPROXY needs Linux 5.10 and a native sidecar with CAP_NET_RAW on port {port}"
         )),
         // The watcher switches to NAT if the proxy turns out to need it.
         Ok(None) if args.watched => None,

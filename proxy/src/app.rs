@@ -18,9 +18,8 @@ pub use join::JoinError;
 pub use ready::{NotReady, Registered, wait_until_ready};
 
 use anyhow::{Context, ensure};
+use maille_process::logging::{self, FilterRules, LogLevel};
 use proxy_core::config::{Config, ProxyConfig, Redirection};
-use proxy_core::telemetry::logging;
-use proxy_core::telemetry::logging::LogLevel;
 use proxy_core::util::net;
 use proxy_core::util::net::TransparentSockets;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -62,7 +61,7 @@ pub fn run_proxy(configs: ProxyConfig, startup: HostStartup) -> anyhow::Result<(
         });
     }
     ensure!(
-        startup.take_over.is_none(),
+        !startup.take_over,
         "--take-over works only on hosts; replace a pod with a rollout"
     );
     run(&first, workloads, async |log| {
@@ -84,7 +83,8 @@ fn run(
     serve: impl AsyncFnOnce(LogLevel) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     check_redirection(config)?;
-    let log = logging::start(&config.log, config.log_format).context("cannot set up logging")?;
+    let log = logging::start(&config.log, config.log_format, FilterRules::default())
+        .context("cannot set up logging")?;
     raise_open_files();
     disable_core_dumps();
     // A sidecar usually gets one core, so one thread serves everything. Additional workers have

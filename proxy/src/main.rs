@@ -4,7 +4,7 @@
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use maille_proxy::app::{self, HostStartup, Registered};
 use proxy_core::config::{InvalidConfig, ProxyConfig};
-use proxy_core::util::handover::{self, Detached, StartupGuard, TakeOver};
+use proxy_core::util::handover::{self, Detached, StartupGuard};
 use std::fmt::{self, Display};
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -64,7 +64,7 @@ enum Command {
         ///
         /// This process takes over the listening sockets once it is ready, and the other one drains
         /// and exits. If this process is not ready within 20 seconds, it exits with code 1 and the
-        /// other one keeps serving. Only a gateway of version 0.2.0 must be named by its PID.
+        /// other one keeps serving. The PID is ignored.
         #[arg(long, value_name = "PID", require_equals = true, value_parser = clap::value_parser!(i32).range(1..))]
         take_over: Option<Option<i32>>,
         /// Return once the gateway has taken over, and leave it running in the background.
@@ -154,27 +154,19 @@ fn main() -> ExitCode {
             settings,
             take_over,
             background,
-        } => {
-            let take_over = take_over.then_some(TakeOver { pid: None });
-            run_proxy(
-                &settings,
-                ProxyConfig::without_gateway,
-                take_over,
-                background,
-            )
-        }
+        } => run_proxy(
+            &settings,
+            ProxyConfig::without_gateway,
+            take_over,
+            background,
+        ),
         Command::Gateway {
             settings,
             take_over,
             background,
         } => {
             let convert = |it: ProxyConfig| Ok(ProxyConfig::Single(it.into_gateway()?.into()));
-            run_proxy(
-                &settings,
-                convert,
-                take_over.map(|pid| TakeOver { pid }),
-                background,
-            )
+            run_proxy(&settings, convert, take_over.is_some(), background)
         }
         Command::Agent {
             settings,
@@ -216,7 +208,7 @@ fn main() -> ExitCode {
 fn run_proxy(
     settings: &ConfigArgs,
     convert: fn(ProxyConfig) -> Result<ProxyConfig, InvalidConfig>,
-    take_over: Option<TakeOver>,
+    take_over: bool,
     background: bool,
 ) -> ExitCode {
     let report = match background.then(handover::detach).transpose() {

@@ -32,15 +32,22 @@ impl Release {
         version: "0.4.0",
         level: 4,
     };
+    pub const V0_5_0: Release = Release {
+        version: "0.5.0",
+        level: 5,
+    };
     /// Every release, oldest first.
-    pub const ALL: [Release; 4] = [
+    pub const ALL: [Release; 5] = [
         Release::V0_1_0,
         Release::V0_2_0,
         Release::V0_3_0,
         Release::V0_4_0,
+        Release::V0_5_0,
     ];
     /// The newest release.
     pub const LAST: Release = Release::ALL[Release::ALL.len() - 1];
+    /// The newest release whose meshes and proxies this version no longer serves.
+    pub const BEFORE_LAST: Release = Release::ALL[Release::ALL.len() - 2];
 
     /// Resolves a path in the recording of the release's stored state and public surface.
     pub fn recording(self, path: &str) -> PathBuf {
@@ -75,7 +82,7 @@ impl Binaries {
         })
     }
 
-    /// Returns the binaries of a release.
+    /// Returns the binaries of one of the last two releases.
     ///
     /// # Panics
     /// If `tests/peers/fetch released` has not built them.

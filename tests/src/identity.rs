@@ -111,6 +111,7 @@ pub async fn obtain(
     let csr = CertificateParams::default().serialize_request(&key)?;
     let server = cluster.controllers[0].address("xds");
     let request = CertifyRequest {
+        level: xds_api::node::LEVEL,
         csr: csr.der().to_vec().into(),
         join_token,
         workload: format!("{namespace}/{account}"),

@@ -64,7 +64,7 @@ pub async fn run_on_hosts(
     let sources = sequences.sources()?;
     let share = sources.len().div_ceil(MAX_MESHES).max(MIN_SEQUENCES);
     let meshes = sources.chunks(share).map(async |sources| {
-        let scenario = Scenario::load(Environment::Hosts, policies).await?;
+        let scenario = Scenario::load(Environment::Hosts, policies)?;
         let oracle = Oracle::default();
         let hosts = hosts::Hosts::start(&scenario, &oracle, servers).await?;
         runner::run(hosts, &scenario, &oracle, sources).await
@@ -80,7 +80,7 @@ pub async fn run_on_kubernetes(
     cluster: &mut Kubernetes,
     sequences: Sequences,
 ) -> anyhow::Result<()> {
-    let scenario = Scenario::load(Environment::Kubernetes, &POLICIES).await?;
+    let scenario = Scenario::load(Environment::Kubernetes, &POLICIES)?;
     let oracle = Oracle::default();
     let pods = kubernetes::Pods::install(cluster, &scenario, &oracle).await?;
     runner::run(pods, &scenario, &oracle, &sequences.sources()?).await

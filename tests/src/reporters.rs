@@ -225,6 +225,7 @@ impl ReportStream {
             workload: workload.name.clone(),
             service_account: workload.account.clone(),
             agent: NATIVE_AGENT.to_owned(),
+            level: Some(xds_api::node::LEVEL),
             ..NodeInfo::default()
         };
         let first = api::TrafficReport {

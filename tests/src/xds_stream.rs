@@ -12,6 +12,7 @@ use tokio::task::JoinHandle;
 use tonic::Status;
 use xds_api::envoy::config::core::v3::Node;
 use xds_api::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
+use xds_api::node::{LEVEL, NATIVE_AGENT, NodeInfo};
 use xds_api::type_url::TypeUrl;
 
 use crate::grpc_stream::GrpcStream;
@@ -94,11 +95,15 @@ impl XdsStream {
 
 /// Returns the xDS node of a native sidecar without a locality.
 pub fn node(id: &str, account: &str) -> Node {
+    let native = NodeInfo {
+        agent: NATIVE_AGENT.to_owned(),
+        level: Some(LEVEL),
+        ..NodeInfo::default()
+    };
     Node {
         id: id.to_owned(),
         cluster: account.to_owned(),
-        user_agent_name: "maille-proxy".to_owned(),
-        ..Node::default()
+        ..native.to_node()
     }
 }
 

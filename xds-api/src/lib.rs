@@ -1,7 +1,7 @@
 //! The protocols and types shared by Maille's control plane and data plane.
 //!
 //! The xDS client and server are pure state machines; the controller and the proxy add TLS and I/O.
-//! Only `runtime` and `yaml::read` perform I/O here. A module uses only those listed above it.
+//! Only `runtime` and `text` perform I/O here. A module uses only those listed above it.
 //! The folders `util`, `mesh` and `xds` are private, and the crate root exports their modules.
 
 mod codec;
@@ -11,15 +11,8 @@ mod util;
 mod mesh;
 mod xds;
 
-pub mod ingress;
-
 pub mod testing;
 
-mod deprecated;
-
-#[doc(hidden)]
-#[allow(deprecated, reason = "keeps the released paths")]
-pub use deprecated::{conversation, host_names, lapsed, no_proxy, pem, stderr};
 pub use generated::{envoy, google, maille, opentelemetry};
 pub use mesh::{application_ports, auth, enrolment, htpasswd, match_scope, network_policy};
 pub use mesh::{
@@ -28,6 +21,7 @@ pub use mesh::{
 };
 pub use mesh::{other_meshes, port_set};
 pub use util::{backoff, duration, histogram, log_filter, pod_templates, re2, runtime, yaml};
+pub use util::{quantity, retry_after, text};
 pub use xds::{
     delta, mesh_version, node, redirection, resource, server, services, sotw, type_url,
     workload_digest,

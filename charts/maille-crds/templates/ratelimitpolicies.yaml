@@ -1,4 +1,4 @@
-# Generated from controller/model/src/kinds. Do not edit; run `UPDATE_DOCS=1 cargo unit -p maille-controller-model definitions`.
+# Generated from controller/resources/src/kinds. Do not edit; run `UPDATE_DOCS=1 cargo unit -p maille-controller-resources definitions`.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:

@@ -13,7 +13,7 @@ groups:
             Without a leader, configuration cannot change and no certificates are issued. Traffic
             continues until certificates expire. Start a majority of the controllers, and check
             that they can reach each other. If their disks are lost, see
-            docs/guides/backup-and-restore.md.
+            docs/guides/disaster-recovery.md.
       - alert: MaillePoliciesUnwatched
         expr: max(maille_controller_kubernetes_unwatched) > 0
         for: 5m
@@ -200,7 +200,7 @@ groups:
             Traffic continues with the cached configuration. Read the reason in the sidecar's log,
             and check that it can reach port 4700 of the controllers.
       - alert: MailleProxyConfigStale
-        expr: time() - maille_control_plane_heard_timestamp_seconds > 300
+        expr: time() - maille_control_plane_last_contact_timestamp_seconds > 300
         for: 1m
         labels: {severity: warning}
         annotations:

@@ -52,7 +52,7 @@ groups:
               "le_suffix", ".0", "", "")
             or on () vector(1))
 
-      # Envoy and older proxies report only the class of a status.
+      # Envoy reports only the class of a status.
       - record: request_total
         labels: {job: linkerd-proxy}
         expr: |

@@ -123,10 +123,8 @@ bundleEndpoint:
   key: /etc/maille-bundle/tls.key
   {{- end }}
 {{- end }}
-{{- with .Values.backup }}
-{{- if .enabled }}
-backupMaxAge: {{ .maxAge }}
-{{- end }}
+{{- if .Values.backup.enabled }}
+backupMaxAge: {{ .Values.backup.maxAge }}
 {{- end }}
 {{- with .Values.configuration }}
 {{ toYaml . }}

@@ -1,5 +1,3 @@
-{{- /* `helm upgrade --reuse-values` from an older release has no `backup`. */}}
-{{- if .Values.backup }}
 {{- if .Values.backup.enabled }}
 # The backup connects as a Kubernetes user does, with a new certificate in each run. It mounts no
 # Secret, so a rotation of the cluster's secrets does not affect it.
@@ -163,5 +161,4 @@ spec:
             - name: backups
               persistentVolumeClaim:
                 claimName: {{ .Values.backup.existingClaim | quote }}
-{{- end }}
 {{- end }}

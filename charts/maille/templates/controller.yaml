@@ -175,7 +175,6 @@ spec:
                 fieldRef:
                   fieldPath: metadata.name
             {{- end }}
-            # Not in the ConfigMap, which the older controllers of a rolling update read too.
             - name: MAILLE_EXCLUDED_NAMESPACES
               value: {{ include "maille.excludedNames" . }}
             {{- with .Values.env }}

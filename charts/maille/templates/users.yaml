@@ -156,9 +156,10 @@ rules:
       - maille-controller-3
       - maille-controller-4
     verbs: [get, create]
-{{- /* `helm upgrade --reuse-values` from an older release has no `users`. */}}
-{{- $users := .Values.users | default .Values.people }}
-{{- if or $users.groups .Values.people.groups }}
+{{- if and .Values.people .Values.people.groups }}
+{{- fail "people.groups was removed; move its groups to users.groups, and delete it or pass --set people.groups=null" }}
+{{- end }}
+{{- if .Values.users.groups }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -171,8 +172,7 @@ roleRef:
   kind: ClusterRole
   name: maille-connect
 subjects:
-  {{- include "maille.groups" $users.groups }}
-  {{- include "maille.groups" .Values.people.groups }}
+  {{- include "maille.groups" .Values.users.groups }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -186,6 +186,5 @@ roleRef:
   kind: Role
   name: maille-connect
 subjects:
-  {{- include "maille.groups" $users.groups }}
-  {{- include "maille.groups" .Values.people.groups }}
+  {{- include "maille.groups" .Values.users.groups }}
 {{- end }}

@@ -150,7 +150,7 @@ metadata:
     # Stops AKS from modifying the selectors, which would fail the next Helm 4 or Argo CD upgrade.
     admissions.enforcer/disabled: "true"
     # Tells the leader whether to fill `maille-guard`, which `kubectl apply` never deletes.
-    maille.dev/protection-failure-policy: {{ .Values.protectionFailurePolicy | default "Ignore" }}
+    maille.dev/protection-failure-policy: {{ .Values.protectionFailurePolicy }}
 webhooks:
   # Only Maille reads these kinds, so each spec must pass its validation. The API server evaluates
   # the condition, so a rollback or the removal of a finalizer needs no controller.
@@ -312,7 +312,7 @@ webhooks:
             || ['maille.dev/inject', 'linkerd.io/inject'].exists(name,
               object.metadata.?annotations[?name].orValue('')
               != oldObject.metadata.?annotations[?name].orValue(''))
-{{- if eq (.Values.protectionFailurePolicy | default "Ignore") "Fail" }}
+{{- if eq .Values.protectionFailurePolicy "Fail" }}
 ---
 # The leader copies the protection webhook here, for the namespaces on which policies depend. The
 # copy rejects a change while no controller responds.

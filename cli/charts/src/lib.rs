@@ -98,7 +98,7 @@ impl Chart {
     /// Renders the manifests with these overrides, in apply order. Omits the `helm test` hooks.
     ///
     /// # Errors
-    /// The values violate the chart's schema, or a template is invalid.
+    /// The chart's schema or a template refuses the values, or a template is invalid.
     pub fn render(&self, overrides: &Value, namespace: &str) -> Outcome<Vec<Manifest>> {
         let data = self.data(&self.merge_values(overrides)?, namespace)?;
         let is_template = |path: &str| path.starts_with("templates/") && !path.ends_with(".txt");
@@ -114,7 +114,9 @@ impl Chart {
         }
         let mut manifests = Vec::new();
         for name in &names {
-            let text = engine.render(name, &data).map_err(render_error)?;
+            let text = engine.render(name, &data);
+            // A test renders the charts, so only the values can make a template fail.
+            let text = text.map_err(|error| self.invalid_values().caused_by(error))?;
             manifests.extend(manifest::split(&text, name)?);
         }
         manifests.retain(|manifest| !manifest.is_hook());
@@ -160,9 +162,13 @@ impl Chart {
             path: problem.path,
             message: problem.message,
         };
+        let diagnostics = problems.into_iter().map(locate).collect();
+        Err(self.invalid_values().with_diagnostics(diagnostics))
+    }
+
+    fn invalid_values(&self) -> Failure {
         let message = format!("invalid values for chart {}", self.name);
-        Err(Failure::new(Exit::Refused, message)
-            .with_diagnostics(problems.into_iter().map(locate).collect()))
+        Failure::new(Exit::Refused, message)
     }
 }
 
@@ -172,7 +178,7 @@ impl Chart {
 /// The bytes are not a valid template, or rendering fails or exceeds a limit.
 pub fn render_template(bytes: &[u8]) -> Outcome<String> {
     const NAME: &str = "template";
-    let text = xds_api::yaml::decode(bytes).context("cannot read the template")?;
+    let text = xds_api::text::decode(bytes).context("cannot read the template")?;
     let chart = Chart::control_plane();
     let mut templates = Templates::default();
     for (path, helpers) in chart
@@ -187,7 +193,7 @@ pub fn render_template(bytes: &[u8]) -> Outcome<String> {
     templates.render(NAME, &data).map_err(render_error)
 }
 
-/// Wraps a template error. No value can cause one, and a test renders the charts.
+/// Wraps the error of an invalid template.
 fn render_error(error: crate::template::TemplateError) -> Failure {
     Failure::failed("cannot render the chart").caused_by(error)
 }

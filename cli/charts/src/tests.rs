@@ -89,6 +89,30 @@ fn every_controller_container_declares_resources() {
 }
 
 #[test]
+fn the_groups_of_people_are_refused_with_their_replacement() {
+    let values = json!({"users": {"groups": ["shop"]}, "people": {"groups": ["bank"]}});
+    let failure = render(&values).unwrap_err();
+    assert_eq!(failure.exit(), Exit::Refused);
+    assert!(
+        format!("{failure:?}").contains("users.groups"),
+        "{failure:?}"
+    );
+}
+
+#[test]
+fn people_without_groups_changes_nothing() {
+    let defaults = installed(&json!({}));
+    for people in [
+        json!({"groups": []}),
+        json!({"groups": null}),
+        json!({}),
+        Value::Null,
+    ] {
+        assert_eq!(installed(&json!({"people": people})), defaults, "{people}");
+    }
+}
+
+#[test]
 fn optional_objects_are_enabled_by_their_values() {
     let defaults = installed(&json!({}));
     let check = |overrides: Value, expected: &[&str]| {
@@ -101,7 +125,7 @@ fn optional_objects_are_enabled_by_their_values() {
         &["ResourceQuota \"maille-controller\""],
     );
     check(
-        json!({"users": {"groups": ["shop"]}, "people": {"groups": ["bank"]}}),
+        json!({"users": {"groups": ["shop"]}}),
         &[
             "ClusterRoleBinding \"maille-connect\"",
             "RoleBinding \"maille-connect\"",

@@ -86,9 +86,9 @@ pub(super) fn strip_nulls(value: Value) -> Value {
 fn read_file(file: &Path) -> Outcome<Vec<Value>> {
     let name = file.display().to_string();
     let text = if name == "-" {
-        yaml::read(std::io::stdin().lock())
+        xds_api::text::read_from(std::io::stdin().lock())
     } else {
-        yaml::read_file(file)
+        xds_api::text::read(file)
     };
     let text = text.map_err(|error| {
         let is_too_large = error.kind() == std::io::ErrorKind::FileTooLarge;
@@ -99,12 +99,30 @@ fn read_file(file: &Path) -> Outcome<Vec<Value>> {
         };
         Failure::new(exit, format!("cannot read {name}")).caused_by(error)
     })?;
-    let documents = documents(&text, &name, Node::reject_duplicate_keys)?;
+    let documents = documents(&text, &name, |node| {
+        node.reject_duplicate_keys()?;
+        remove_omitted(node);
+        Ok(())
+    })?;
     if !documents.iter().all(Value::is_object) {
         let message = format!("{name} is not a values file: expected a YAML map");
         return Err(Failure::new(Exit::Refused, message));
     }
     Ok(documents)
+}
+
+/// Removes the keys with nothing after them, so that only an explicit `null` removes a default.
+fn remove_omitted(node: &mut Node) {
+    match &mut node.value {
+        yaml::Value::Map(entries) => {
+            entries.retain(|(_, value)| !value.is_omitted());
+            for (_, value) in entries {
+                remove_omitted(value);
+            }
+        }
+        yaml::Value::List(items) => items.iter_mut().for_each(remove_omitted),
+        _ => {}
+    }
 }
 
 /// Parses one YAML or JSON document. An empty one is null.
@@ -122,12 +140,12 @@ pub(super) fn read_rendered(text: &str, name: &str) -> Outcome<Value> {
 fn documents(
     text: &str,
     name: &str,
-    check: fn(&Node) -> Result<(), yaml::Error>,
+    prepare: fn(&mut Node) -> Result<(), yaml::Error>,
 ) -> Outcome<Vec<Value>> {
     let mut budget = Budget::for_input(text.len());
     let values = yaml::parse(text, &mut budget).map(|document| {
-        let node = document?.into_node()?;
-        check(&node).map(|()| node.to_json())
+        let mut node = document?.into_node()?;
+        prepare(&mut node).map(|()| node.to_json())
     });
     let values: Result<_, _> = values.collect();
     values.map_err(|error| invalid(name, error))
@@ -160,6 +178,19 @@ mod tests {
         };
         let values = settings.apply_to(json!({})).unwrap();
         assert_eq!(values, json!({"a": 1, "b": 2, "c": 3, "d": 4, "e": "5"}));
+    }
+
+    #[test]
+    fn a_key_without_a_value_keeps_its_default_and_null_removes_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "a:\n  enabled:\nb:\n  # c: 2\nd: null\n").unwrap();
+        let settings = ValueOverrides {
+            files: vec![file.path().to_owned()],
+            ..ValueOverrides::default()
+        };
+        let defaults = json!({"a": {"enabled": true}, "b": {"c": 1}, "d": 1});
+        let values = strip_nulls(overlay(defaults, settings.apply_to(json!({})).unwrap()));
+        assert_eq!(values, json!({"a": {"enabled": true}, "b": {"c": 1}}));
     }
 
     #[test]

@@ -128,6 +128,14 @@ impl Cluster {
         Ok(Cluster::interactive(endpoints, timeout))
     }
 
+    /// Connects to the controllers in a Kubernetes cluster.
+    pub async fn in_kubernetes(kubernetes: &KubernetesArgs, timeout: Duration) -> Outcome<Cluster> {
+        Ok(Cluster::new(
+            pods::endpoints(kubernetes, &[]).await?,
+            timeout,
+        ))
+    }
+
     /// Creates a client that tells the user when a call is slow.
     fn interactive(endpoints: Vec<Endpoint>, timeout: Duration) -> Cluster {
         Cluster {

@@ -121,6 +121,11 @@ impl Failure {
         self.exit
     }
 
+    /// Returns whether the cause has the type `E`.
+    pub fn is_caused_by<E: std::error::Error + Send + Sync + 'static>(&self) -> bool {
+        self.source.as_ref().is_some_and(anyhow::Error::is::<E>)
+    }
+
     /// Returns the process exit code.
     pub fn code(&self) -> u8 {
         self.code.unwrap_or(self.exit as u8)
@@ -204,9 +209,7 @@ fn classify(code: Code) -> (Exit, Option<&'static str>) {
         ),
         Code::Unimplemented => (
             Exit::Failed,
-            Some(
-                "the controllers do not support this request, because their version differs from the CLI's; `maille version` shows both",
-            ),
+            Some("`maille version` shows the versions of the CLI and the controllers"),
         ),
         _ => (Exit::Failed, Some("see the controller's log for details")),
     }

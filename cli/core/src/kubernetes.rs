@@ -1,16 +1,19 @@
-//! Kubernetes API client, configured by the user's kubeconfig. Objects are untyped JSON, which the
-//! callers interpret.
+//! Kubernetes API client, configured by the user's kubeconfig. Objects are JSON, or are read into
+//! the types of [`objects`].
 
+pub mod objects;
+pub mod node;
 pub mod pod;
+pub mod service;
 
 mod exec_plugin;
 mod x509_v1;
 
 mod client;
 mod forward;
-mod proxy;
+mod kubeconfig;
+mod typed;
 
-use crate::util::json::ValueExt;
 use futures_util::AsyncBufRead;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -28,6 +31,8 @@ use crate::args::connection::KubernetesArgs;
 use crate::failure::{Exit, Failure, Outcome};
 
 pub use forward::{Duplex, PodPort};
+use objects::{ObjectExt, Pod};
+pub use typed::{MalformedObject, path};
 
 /// Limits the wait for a server that accepts the connection but does not respond.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -158,11 +163,12 @@ impl Kubernetes {
     /// Streams a container's log. `options` is a query string, such as `follow=true`.
     pub async fn log(
         &self,
-        pod: &Value,
+        pod: &Pod,
         container: &str,
         options: &str,
     ) -> Outcome<impl AsyncBufRead + use<>> {
-        let [namespace, name] = ["namespace", "name"].map(|key| pod["metadata"][key].text());
+        let namespace = pod.namespace();
+        let name = pod.name();
         let path = format!(
             "/api/v1/namespaces/{namespace}/pods/{name}/log?container={container}&{options}"
         );
@@ -233,7 +239,7 @@ impl Kubernetes {
 
 /// Reads the kubeconfig that kubectl uses by default.
 fn default_kubeconfig() -> Result<Kubeconfig, KubeconfigError> {
-    proxy::read_kubeconfigs(&std::env::var_os("KUBECONFIG").unwrap_or_default())
+    kubeconfig::read_kubeconfigs(&std::env::var_os("KUBECONFIG").unwrap_or_default())
 }
 
 /// Returns whether a dry run was rejected because of the object, not the user or the path.
@@ -252,6 +258,10 @@ async fn load_config(target: &KubernetesArgs) -> Outcome<kube::Config> {
         ..KubeConfigOptions::default()
     };
     let load_failure = |error: KubeconfigError| {
+        if let KubeconfigError::ParseNoProxy(cause) = error {
+            return Failure::new(Exit::Refused, format!("cannot parse NO_PROXY: {cause}"))
+                .hint("list only names, addresses and CIDRs, with one comma between them");
+        }
         // The first line includes the causes. Further lines quote the file, secrets included.
         let error = error.to_string();
         let reason = error.lines().next().unwrap_or_default();
@@ -260,11 +270,11 @@ async fn load_config(target: &KubernetesArgs) -> Outcome<kube::Config> {
             .hint("select a kubeconfig with --kubeconfig or KUBECONFIG, and a context with --context; `kubectl config get-contexts` lists the contexts")
     };
     let file = match &target.kubeconfig {
-        Some(path) => Kubeconfig::read_from(path),
+        Some(path) => kubeconfig::read_file(path),
         None => default_kubeconfig(),
     };
     let file = file.map_err(load_failure)?;
-    let config = proxy::client_config(file, &options).await;
+    let config = kubeconfig::client_config(file, &options).await;
     config.map_err(load_failure)
 }
 
@@ -376,6 +386,24 @@ mod tests {
             let found = kubernetes.list("/api/v1/pods").await.unwrap();
             assert!(found.is_empty(), "{body}: {found:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn one_malformed_object_fails_a_typed_list() {
+        let list = async |body| {
+            let kubernetes = Kubernetes {
+                client: kube::Client::new(FixedResponse(body), "default"),
+                timeout: REQUEST_TIMEOUT,
+            };
+            kubernetes.list_in::<Pod>(Some("shop")).await
+        };
+        let pods = list(r#"{"items": [{"metadata": {"name": "a"}, "newField": 1}]}"#).await;
+        assert_eq!(pods.unwrap()[0].name(), "a");
+        let failure = list(r#"{"items": [{}, {"spec": {"hostNetwork": "yes"}}]}"#).await;
+        let failure = failure.unwrap_err();
+        assert!(failure.is_caused_by::<MalformedObject>(), "{failure}");
+        let text = failure.to_string();
+        assert!(text.contains("/api/v1/namespaces/shop/pods"), "{text}");
     }
 
     #[test]

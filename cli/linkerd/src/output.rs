@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use controller_ingress::{Finding, Severity};
 use controller_model::Kind;
 use controller_model::manifest::value::read_generated;
 use serde_json::{Value, json};
-use xds_api::ingress::{Finding, Severity};
 
 use super::source::{SourceId, SourceObject};
 

@@ -90,7 +90,8 @@ pub struct Upgrade {
     #[command(flatten)]
     pub part: CrdArgs,
     /// Print the manifests even if the cluster runs a newer version than this CLI, to roll back.
-    /// Add --no-crds to keep the newer CRDs, so that objects do not lose fields.
+    /// Add --no-crds to keep the newer CRDs, so that objects do not lose fields. Also print them if
+    /// this version would not serve the mesh's feature level, or that of a connected proxy.
     #[arg(long)]
     pub force: bool,
 }

@@ -21,6 +21,8 @@ mod pods;
 mod preflight;
 mod refusals;
 mod report;
+#[cfg(test)]
+mod testing;
 
 use std::time::Duration;
 
@@ -83,7 +85,7 @@ async fn findings(
     with_progress("the API server", kubernetes.version()).await?;
     // This only warns, because a namespace for hosts need not exist in Kubernetes.
     if let Some(only) = only.filter(|_| !args.proxy)
-        && let Ok(namespaces) = kubernetes.list("/api/v1/namespaces").await
+        && let Ok(namespaces) = kubernetes.list_in(None).await
         && let Some(problem) = pods::namespace_error(only, &namespaces)
     {
         eprint(&format!("warning: {problem}"));
@@ -122,7 +124,7 @@ async fn findings(
             checks.push(Finding::from_result(CheckId::RootsSpread, trust));
             let plaintext = plaintext::finding(&kubernetes, cluster, only).await;
             checks.push(Finding::from_result(CheckId::PlaintextAllowed, plaintext));
-            checks.extend(balancing::findings(&kubernetes, cluster, namespace, only).await);
+            checks.extend(balancing::findings(&kubernetes, namespace, only).await);
             checks.extend(other_meshes::finding(&kubernetes, cluster, only).await);
             checks.extend(refusals::findings(&kubernetes, cluster, only, timeout).await);
             let imports = imports::finding(&kubernetes, cluster, only)

@@ -2,6 +2,7 @@
 
 mod prune;
 mod rollback;
+mod served_levels;
 mod volumes;
 
 use base64::Engine;
@@ -10,6 +11,7 @@ use cli_charts::{Chart, Manifest, ValueOverrides, overlay};
 use cli_core::args::connection::KubernetesArgs;
 use cli_core::failure::{Exit, Failure, Outcome};
 use cli_core::kubernetes::Kubernetes;
+use cli_core::kubernetes::objects::{ObjectExt, Pod};
 use cli_core::kubernetes::pod;
 use cli_core::printer::{Format, Printer, eprint, print_data, truncated_list};
 use cli_core::util::json::ValueExt;
@@ -77,6 +79,7 @@ pub(super) async fn upgrade(args: &Upgrade, target: &KubernetesArgs, printer: Pr
         && !args.force
     {
         rollback::check(deployed)?;
+        served_levels::check(target).await?;
     }
     let user_values = user_values.merge(&args.values)?;
     let manifests = manifests(&user_values, namespace, args.part)?;
@@ -111,7 +114,7 @@ pub(super) async fn uninstall(
     let kubernetes = Kubernetes::open(target).await?;
     let namespace = &target.control_plane_namespace;
     if !args.force {
-        require_unused(kubernetes.list("/api/v1/pods").await?)?;
+        require_unused(kubernetes.list_in(None).await?)?;
     }
     require_installed_in(&kubernetes.list(CONTROLLER_SETS).await?, namespace)?;
     let user_values = load_values(&kubernetes, namespace)
@@ -337,9 +340,9 @@ fn object_ref(object: &Value) -> Value {
 }
 
 /// Fails if a sidecar or a gateway would lose its control plane.
-fn require_unused(pods: Vec<Value>) -> Outcome {
-    let is_gateway = |pod: &Value| pod["metadata"]["labels"].get(GATEWAY_LABEL).is_some();
-    let (gateways, others): (Vec<Value>, Vec<Value>) = pods.into_iter().partition(is_gateway);
+fn require_unused(pods: Vec<Pod>) -> Outcome {
+    let is_gateway = |pod: &Pod| pod.label(GATEWAY_LABEL).is_some();
+    let (gateways, others): (Vec<Pod>, Vec<Pod>) = pods.into_iter().partition(is_gateway);
     let (gateways, meshed) = (meshed_pods(&gateways), meshed_pods(&others));
     if !meshed.is_empty() {
         return Err(still_meshed(&meshed));
@@ -355,11 +358,11 @@ fn require_unused(pods: Vec<Value>) -> Outcome {
 }
 
 /// Returns the active pods with sidecars, which would lose their control plane.
-fn meshed_pods(pods: &[Value]) -> Vec<String> {
+fn meshed_pods(pods: &[Pod]) -> Vec<String> {
     let active = pods
         .iter()
         .filter(|pod| pod::is_injected(pod) && pod::is_active(pod));
-    active.map(pod::name).collect()
+    active.map(Pod::qualified_name).collect()
 }
 
 fn still_meshed(pods: &[String]) -> Failure {
@@ -393,6 +396,7 @@ mod tests {
             pod("job", true, "Succeeded"),
             pod("outsider", false, "Running"),
         ];
+        let pods = pods.map(|pod| serde_json::from_value(pod).unwrap());
         assert_eq!(meshed_pods(&pods), ["shop/web"]);
     }
 

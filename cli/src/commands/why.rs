@@ -25,7 +25,6 @@ pub(super) async fn run(args: &Why, cluster: &Cluster, printer: Printer) -> Outc
         cluster,
         "cannot explain the request",
         &query.documents,
-        false,
         call,
     )
     .await?;

@@ -193,3 +193,10 @@ proptest::proptest! {
         }
     }
 }
+
+#[test]
+fn a_file_with_cr_line_ends_is_edited() {
+    let text = "kind: Pod\nmetadata:\n  name: a\nspec:\n  containers: []\n";
+    let edit = |text: &str| rewrite(text, InjectAction::Inject).unwrap().0;
+    assert_eq!(edit(&text.replace('\n', "\r")), edit(text));
+}

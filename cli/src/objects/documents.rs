@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use cli_core::failure::{Exit, Failure, Outcome};
 use xds_api::generated::maille::v1 as api;
-use xds_api::yaml::{self, MAX_INPUT_BYTES};
+use xds_api::text::{self, MAX_INPUT_BYTES};
 
 /// Reads the inputs in the order given, and the files of a directory in name order.
 ///
@@ -37,7 +37,7 @@ pub(crate) fn read(names: &[PathBuf]) -> Outcome<Vec<api::Document>> {
 }
 
 fn read_stdin() -> Outcome<api::Document> {
-    let text = yaml::read(std::io::stdin().lock())
+    let text = text::read_from(std::io::stdin().lock())
         .map_err(|error| read_error(Path::new("standard input"), error))?;
     Ok(api::Document {
         file: "-".into(),
@@ -77,7 +77,7 @@ pub(super) fn is_manifest(path: &Path) -> bool {
 }
 
 fn read_file(name: &Path) -> Outcome<api::Document> {
-    let text = yaml::read_file(name).map_err(|error| read_error(name, error))?;
+    let text = text::read(name).map_err(|error| read_error(name, error))?;
     Ok(api::Document {
         file: name.display().to_string(),
         text,

@@ -4,10 +4,8 @@ use std::path::{Path, PathBuf};
 
 use cli_core::cluster::{Client, Cluster};
 use cli_core::failure::{Exit, Failure, Outcome};
-use cli_core::printer::eprint;
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 use xds_api::generated::maille::v1 as api;
-use xds_api::node::ENFORCEMENT_HEADER;
 
 use super::documents;
 
@@ -53,63 +51,23 @@ pub(crate) async fn validate(
         documents,
         namespace: namespace.to_owned(),
     };
-    let response = cluster.call(async |mut client| {
-        let response = client.validate(request.clone()).await;
-        response.map_err(too_old)
-    });
-    let context = "cannot validate the input";
-    let failed = |status| Failure::from_input_status(context, &status, &request.documents);
-    Ok(response.await.map_err(failed)?.into_inner())
+    let call = async |mut client: Client| client.validate(request.clone()).await;
+    send(
+        cluster,
+        "cannot validate the input",
+        &request.documents,
+        call,
+    )
+    .await
 }
 
 /// Sends a request with `documents`, whose lines an error quotes.
-///
-/// With `has_new_fields`, fails if the controller predates `Validate`. Such a controller ignores
-/// the request fields that were added with it: it would write to the wrong namespace, or carry out
-/// a dry run. The probe therefore uses the connection that carries the request.
 pub(crate) async fn send<T>(
     cluster: &Cluster,
     context: &str,
     documents: &[api::Document],
-    has_new_fields: bool,
     call: impl AsyncFn(Client) -> Result<Response<T>, Status>,
 ) -> Outcome<T> {
-    let response = cluster.call(async |mut client| {
-        if has_new_fields {
-            let probe = client.validate(api::ValidateRequest::default());
-            probe.await.map_err(too_old)?;
-        }
-        call(client).await
-    });
     let failed = |status| Failure::from_input_status(context, &status, documents);
-    Ok(response.await.map_err(failed)?.into_inner())
-}
-
-/// As [`send`], for a change to the mesh. Warns if the controller cannot name the proxies that
-/// would not enforce the change, because its silence would suggest that there are none.
-pub(crate) async fn send_change<T>(
-    cluster: &Cluster,
-    context: &str,
-    documents: &[api::Document],
-    has_new_fields: bool,
-    call: impl AsyncFn(Client) -> Result<Response<T>, Status>,
-) -> Outcome<T> {
-    let call = async |client| {
-        let response = call(client).await?;
-        if !response.metadata().contains_key(ENFORCEMENT_HEADER) {
-            eprint(
-                "warning: this controller is too old to tell whether every proxy can enforce the change; upgrade it, and run `maille check`",
-            );
-        }
-        Ok(response)
-    };
-    send(cluster, context, documents, has_new_fields, call).await
-}
-
-fn too_old(status: Status) -> Status {
-    if status.code() == Code::Unimplemented {
-        Status::unimplemented("the controller is too old for these options")
-    } else {
-        status
-    }
+    Ok(cluster.call(call).await.map_err(failed)?.into_inner())
 }

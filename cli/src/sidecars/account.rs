@@ -31,15 +31,21 @@ pub(crate) async fn resolve(settings: &AgentSettings, specified: Option<&str>) -
         return Ok(account);
     }
     let token = settings.join_token_file.as_ref();
-    let token = token.and_then(|path| std::fs::read_to_string(path).ok());
-    let token = token.and_then(|text| text.trim().parse::<JoinToken>().ok());
+    let file = token.map(|path| xds_api::text::read(path));
+    let text = file.as_ref().and_then(|file| file.as_ref().ok());
+    let token = text.and_then(|text| text.trim().parse::<JoinToken>().ok());
     let account = token.and_then(|token| parse_account(&token.spiffe_id));
     account.ok_or_else(|| {
         let message = format!(
             "cannot determine the service account: no agent responds at {}, and no join token file is usable",
             settings.listen.admin
         );
-        Failure::new(Exit::NotFound, message).hint("pass --service-account, or start the agent")
+        let failure =
+            Failure::new(Exit::NotFound, message).hint("pass --service-account, or start the agent");
+        match file {
+            Some(Err(error)) => failure.caused_by(error),
+            _ => failure,
+        }
     })
 }
 

@@ -64,17 +64,6 @@ pub(super) fn redirected_ports(settings: &SidecarSettings) -> PortSet {
     }
 }
 
-/// Returns whether an image's tag names a release whose proxy accepts mTLS only on the mesh port.
-pub(super) fn predates_application_ports(image: &str) -> bool {
-    let versions = image.split([':', '@']).skip(1);
-    let mut versions = versions.map(|tag| tag.trim_start_matches('v'));
-    versions.any(|tag| {
-        ["0.1.", "0.2.", "0.3."]
-            .iter()
-            .any(|old| tag.starts_with(old))
-    })
-}
-
 /// Returns the init container that redirects the pod's traffic. With `await_proxy`, it exits only
 /// when the sidecar, which must start first, is ready.
 pub(super) fn init_container(settings: &SidecarSettings, await_proxy: bool) -> Value {
@@ -110,7 +99,6 @@ pub(super) fn verify_container(settings: &SidecarSettings, runs_to_completion: b
     arguments.insert(0, "--verify".to_owned());
     container.insert("args".to_owned(), json!(arguments));
     if runs_to_completion {
-        // A variable, because an older image would reject an unknown flag.
         let wait = json!({"name": "MAILLE_VERIFY_SECONDS", "value": REPAIR_SECONDS.to_string()});
         container.insert("env".to_owned(), json!([wait]));
     }

@@ -318,12 +318,10 @@ impl Injector {
             pod.set(&["metadata", "annotations", key], json!(text));
         };
         annotate(INJECTED, settings.sidecar.name());
-        if !parts::predates_application_ports(&settings.proxy_image) {
-            annotate(
-                REDIRECTED_PORTS,
-                &parts::redirected_ports(settings).to_string(),
-            );
-        }
+        annotate(
+            REDIRECTED_PORTS,
+            &parts::redirected_ports(settings).to_string(),
+        );
         if settings.use_cni {
             annotate(REDIRECTION, &parts::redirect_args(settings).join(" "));
         }

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use xds_api::enrolment::{GATE_CONTAINER, MODE_LABEL, NODE_MODE, STEP_LABEL};
 use xds_api::maille::v1::{Enrolment, NodeProxySettings};
 use xds_api::port_set::PortSet;
+use xds_api::quantity;
 
 use super::annotations::{
     ACCESS_LOG, INJECT, INJECTED, ORIGINAL, REDIRECTED_PORTS, SETTING_PREFIX, SIDECAR,
@@ -14,9 +15,7 @@ use super::annotations::{
 use super::inject::{InjectOutcome, InjectionContext, Injector, with_resources};
 use super::patch::PatchBuilder;
 use super::resources::ResourceSizer;
-use super::settings::{
-    InjectedUsers, PRESERVE_SOURCE, SettingError, SidecarKind, SidecarSettings, amount,
-};
+use super::settings::{InjectedUsers, PRESERVE_SOURCE, SettingError, SidecarKind, SidecarSettings};
 use super::skip::{SkipReason, ineligible_reason, is_copied, is_injected, items};
 use super::undo::UndoRecord;
 use super::{containers as parts, order, pre_stop, probes, proxy_config};
@@ -196,7 +195,7 @@ impl Injector {
         redirection.push("--keep-connections".to_owned());
         let probed: BTreeSet<u64> = probes.iter().filter_map(|it| it.tcp_port()).collect();
         redirection.extend(probed.iter().map(|port| format!("--probe-ports={port}")));
-        let limit = |name| amount(settings.limits.get(name)?);
+        let limit = |name| quantity::parse(settings.limits.get(name)?);
         NodeProxySettings {
             // The proxy has the daemon's name servers, whatever the pod's DNS policy is.
             configuration: proxy_config::render(

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use xds_api::enrolment::STEP_LABEL;
 use xds_api::network_policy::{CutOff, CutOffCause};
-use xds_api::node::PROTECTION_LEVEL;
 use xds_api::port_set::PortSet;
 
 use bytes::Bytes;
@@ -54,8 +53,8 @@ use controller_k8s::{
     self as k8s, AccessReviewer, AckSource, Client, EventPublisher, InjectionEventKind,
     NamespaceCache, NetworkPolicies, NodeApi, ResourcePolicies, ResourcePolicy,
 };
+use controller_model::State;
 use controller_model::kinds::mesh_settings::VipRange;
-use controller_model::{Mesh, State};
 
 /// A cluster has few API servers, and they reuse their connections.
 const ACCEPT_LIMITS: AcceptLimits = AcceptLimits {
@@ -257,9 +256,7 @@ impl AdmissionServer {
             }
             _ => None,
         };
-        let obstacle = cut_off
-            .as_ref()
-            .filter(|it| prevents_enrolment(it, state.mesh()));
+        let obstacle = cut_off.as_ref().filter(|it| prevents_enrolment(it));
         let (reply, outcome, reason) = match outcome {
             InjectOutcome::Injected { pod: injected, .. }
                 if let Some(obstacle) = obstacle.filter(|_| is_for_node_daemon(&injected)) =>
@@ -396,8 +393,8 @@ fn redirected_ports(injected: &Value) -> Option<PortSet> {
 
 /// Returns whether a new pod of the node mode is rejected, as a running one would not be enrolled.
 /// Admitting it outside the mesh would leave it without policies.
-fn prevents_enrolment(cut_off: &CutOff, mesh: &Mesh) -> bool {
-    cut_off.cause == CutOffCause::MeshPort && mesh.level() >= PROTECTION_LEVEL
+fn prevents_enrolment(cut_off: &CutOff) -> bool {
+    cut_off.cause == CutOffCause::MeshPort
 }
 
 /// Returns a pod's name. A pod from a template has only a `generateName` prefix yet.

@@ -19,7 +19,6 @@ use controller_model::services::vip;
 use native::NativeSettings;
 pub(super) use native::PRESERVE_SOURCE;
 pub(super) use users::{InjectedUsers, predates_uid_range};
-pub(super) use values::amount;
 
 /// In seconds. Clients learn of a pod's removal within milliseconds, but one whose controller is
 /// unreachable takes five seconds to fail over.

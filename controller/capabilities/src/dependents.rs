@@ -411,7 +411,6 @@ mod tests {
     #[test]
     fn a_new_split_by_another_namespace_refreshes_the_policies_of_its_backends() {
         let mut log = TestLog::new();
-        log.set_level(xds_api::node::LEVEL);
         let policy = |service: &str, field: &str| {
             format!(
                 "{{apiVersion: maille.dev/v1alpha1, kind: TrafficPolicy, metadata: {{name: {service}}}, spec: {{targetRef: {{name: {service}}}, {field}}}}}\n---\n"

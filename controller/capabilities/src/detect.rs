@@ -4,12 +4,12 @@
 use super::Feature;
 use controller_model::kinds::authorization_policy::AuthorizationRule;
 use controller_model::kinds::mesh_settings::{DefaultAuthorization, Defaults};
+use controller_model::kinds::route::ParentKind;
 use controller_model::kinds::route::http::Filter;
 use controller_model::kinds::route::http::mirror::{all_backends, mirrors_backend_headers};
-use controller_model::kinds::route::{ParentKind, ServiceKind};
 use controller_model::kinds::traffic_policy::{Balancer, RetryOn};
 use controller_model::kinds::{
-    Action, MtlsMode, MtlsPort, RouteSpec, SessionAffinity, TrafficPolicySpec, is_default,
+    Action, MtlsMode, RouteSpec, SessionAffinity, TrafficPolicySpec, is_default,
 };
 use controller_model::policies::egress::is_namespaced_external;
 use controller_model::{AnyObject, Kind, Name};
@@ -138,12 +138,6 @@ pub(super) fn kind(object: &AnyObject, kind: Kind) -> Option<String> {
     (object.kind() == kind).then(|| "spec".to_owned())
 }
 
-/// Detects an `mtls.port` of at least `first`.
-pub(super) fn mtls_port(object: &AnyObject, first: MtlsPort) -> Option<String> {
-    matches!(object, AnyObject::MeshSettings(it) if it.spec.mtls.port >= first)
-        .then(|| "spec.mtls.port".to_owned())
-}
-
 pub(super) fn client_ip_hash(object: &AnyObject) -> Option<String> {
     let AnyObject::Service(service) = object else {
         return balancer(object, |balancer| {
@@ -170,35 +164,12 @@ pub(super) fn denied_paths(object: &AnyObject) -> Option<String> {
     })
 }
 
-/// Finds the selector in a policy of one of some kinds, if it covers all ports.
-pub(super) fn selector(object: &AnyObject, kinds: &[Kind]) -> Option<String> {
-    let has_selector = kinds.contains(&object.kind()) && object.selection()?.ports.is_empty();
-    has_selector.then(|| "spec.selector".to_owned())
-}
-
 /// Finds a policy that can deny a stream that is already open.
 pub(super) fn denying_policy(object: &AnyObject) -> Option<String> {
     match object {
         AnyObject::AuthorizationPolicy(policy) => (!policy.spec.audit).then(|| "spec".to_owned()),
         _ => kind(object, Kind::JwtPolicy),
     }
-}
-
-/// Finds a policy that a request can get past in Envoy below `PROTECTION_LEVEL`.
-pub(super) fn corrected_policy(object: &AnyObject) -> Option<String> {
-    let is_corrected = match object {
-        AnyObject::AuthorizationPolicy(policy) => {
-            let mut operations = policy.spec.rules.iter().flat_map(|rule| &rule.to);
-            let has_headers = operations.any(|to| !to.headers.is_empty());
-            !policy.spec.audit && (has_headers || denied_paths(object).is_some())
-        }
-        AnyObject::RateLimitPolicy(policy) => {
-            let mut targets = policy.spec.target_ref.iter();
-            !policy.spec.audit && targets.any(|it| it.object_kind().is_route())
-        }
-        _ => matches!(object.kind(), Kind::JwtPolicy | Kind::ExternalAuthPolicy),
-    };
-    is_corrected.then(|| "spec".to_owned())
 }
 
 pub(super) fn source_networks(object: &AnyObject) -> Option<String> {
@@ -246,31 +217,6 @@ pub(super) fn request_conditions(object: &AnyObject) -> Option<String> {
     path.filter(|_| !policy.spec.audit)
 }
 
-/// Finds a condition of feature level 2 in a policy that is in audit mode, or in one that is not.
-/// The controller evaluates `notPorts` itself.
-pub(super) fn newer_conditions(object: &AnyObject, is_audit: bool) -> Option<String> {
-    let AnyObject::AuthorizationPolicy(policy) = object else {
-        return None;
-    };
-    let has_conditions = |rule: &AuthorizationRule| {
-        let (mut from, mut to) = (rule.from.iter(), rule.to.iter());
-        from.any(|it| {
-            let lists = [
-                &it.not_identities,
-                &it.not_namespaces,
-                &it.networks,
-                &it.not_networks,
-            ];
-            lists.iter().any(|list| !list.is_empty()) || !it.claims.is_empty()
-        }) || to.any(|it| {
-            let lists = [&it.not_methods, &it.not_paths, &it.hosts, &it.not_hosts];
-            lists.iter().any(|list| !list.is_empty()) || !it.headers.is_empty()
-        })
-    };
-    let index = policy.spec.rules.iter().position(has_conditions)?;
-    (policy.spec.audit == is_audit).then(|| format!("spec.rules[{index}]"))
-}
-
 /// Finds the egress modes of `MeshSettings`, or an `ExternalService`.
 pub(super) fn egress(object: &AnyObject) -> Option<String> {
     egress_modes(object).or_else(|| kind(object, Kind::ExternalService))
@@ -281,15 +227,6 @@ pub(super) fn egress_modes(object: &AnyObject) -> Option<String> {
         return None;
     };
     (!is_default(&settings.spec.egress)).then(|| "spec.egress".to_owned())
-}
-
-/// Finds a route's backend that is an `ExternalService`.
-pub(super) fn external_backend(object: &AnyObject) -> Option<String> {
-    let index = object.route()?.rules().iter().position(|rule| {
-        let mut backends = rule.backend_refs.iter();
-        backends.any(|it| it.kind == ServiceKind::ExternalService && it.weight > 0)
-    })?;
-    Some(format!("spec.rules[{index}].backendRefs"))
 }
 
 /// Finds a backend or mirror of a Service's own route that is an `ExternalService` of its

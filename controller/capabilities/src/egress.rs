@@ -70,7 +70,6 @@ mod tests {
             )
         };
         let mut log = TestLog::new();
-        log.set_level(2);
         log.put(&manifest("payments", 80)).into_result().unwrap();
         for (name, port, is_reported) in [
             ("all", 80, true),

@@ -1,6 +1,6 @@
 //! Finds the connected proxies that cannot enforce an object, and describes the consequence.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use xds_api::maille::v1::Proxy;
 
@@ -61,20 +61,24 @@ impl LimitedProxies {
             let Some(path) = (rule.detect)(object) else {
                 continue;
             };
-            for &client in rule.clients {
-                let workloads = self.workloads(mesh, client);
-                let workloads = workloads.filter(|workload| (rule.affects)(mesh, object, workload));
-                let workloads: Vec<&Name> = workloads.collect();
-                if !workloads.is_empty() {
-                    let path = path.clone();
-                    gaps.push(EnforcementGap {
-                        rule,
-                        client,
-                        path,
-                        workloads,
-                    });
+            let mut affected = BTreeMap::<LimitedClient, BTreeSet<&Name>>::new();
+            for (client, workload) in self.without_agents(mesh) {
+                if let Some(client) = rule.reported_as(*client)
+                    && (rule.affects)(mesh, object, workload)
+                {
+                    affected.entry(client).or_default().insert(workload);
                 }
             }
+            gaps.extend(
+                affected
+                    .into_iter()
+                    .map(|(client, workloads)| EnforcementGap {
+                        rule,
+                        client,
+                        path: path.clone(),
+                        workloads: workloads.into_iter().collect(),
+                    }),
+            );
         }
         gaps
     }
@@ -101,19 +105,17 @@ impl LimitedProxies {
         (!gaps.is_empty()).then(|| Condition::failed("Enforced", reason, message))
     }
 
-    fn workloads(&self, mesh: &Mesh, client: LimitedClient) -> impl Iterator<Item = &Name> {
-        // The agent of an Envoy or a gRPC application is a native client, but carries no traffic.
-        let is_agent = move |workload: &Name| {
+    /// Returns the proxies that carry traffic. The agent of an Envoy or a gRPC application is a
+    /// native client, but carries none.
+    fn without_agents(&self, mesh: &Mesh) -> impl Iterator<Item = &(LimitedClient, Name)> {
+        let has_agent = move |workload: &Name| {
             let mode = mesh.instance(workload).map(|instance| instance.mesh());
-            matches!(
-                client,
-                LimitedClient::OldSidecar | LimitedClient::Level2Proxy | LimitedClient::Level3Proxy
-            ) && matches!(mode, Some(MeshMode::Envoy | MeshMode::Grpc))
+            matches!(mode, Some(MeshMode::Envoy | MeshMode::Grpc))
         };
         let proxies = self.0.iter();
-        proxies
-            .filter(move |(kind, workload)| *kind == client && !is_agent(workload))
-            .map(|(_, workload)| workload)
+        proxies.filter(move |(client, workload)| {
+            *client != LimitedClient::OldProxy || !has_agent(workload)
+        })
     }
 }
 

@@ -1,38 +1,23 @@
-//! Detection of the HTTP and TLS settings that older gateways lack, or that cannot work.
+//! Detection of the gateways' HTTP and TLS settings that cannot work.
 
 use std::collections::BTreeSet;
 
 use regex::Regex;
 use xds_api::re2;
 
-use super::gateways::{name_of, serves};
+use super::gateways::name_of;
 use controller_model::gateway::{ListenerProtocol, resolve, rule_policies};
-use controller_model::kinds::gateway::listener::Listener;
 use controller_model::kinds::http_policy::RegexRewrite;
 use controller_model::kinds::route::http::{Filter, PathMatch, PathMatchType, Rule};
 use controller_model::policies::policy_attachment::target_key;
 use controller_model::{AnyObject, Kind, Mesh, Name};
 
-pub(super) fn certificate_headers(object: &AnyObject) -> Option<String> {
+fn certificate_headers(object: &AnyObject) -> Option<String> {
     let is_set = matches!(object, AnyObject::HttpPolicy(it) if it.spec.sends_certificate_headers());
     is_set.then(|| "spec.clientCertificateHeaders".to_owned())
 }
 
-pub(super) fn own_responses(object: &AnyObject) -> Option<String> {
-    let AnyObject::HttpPolicy(policy) = object else {
-        return None;
-    };
-    let response = policy.spec.response.as_ref().map(|_| "spec.response");
-    let cors = policy.spec.cors.as_ref().map(|_| "spec.cors");
-    response.or(cors).map(str::to_owned)
-}
-
-pub(super) fn compatibility(object: &AnyObject) -> Option<String> {
-    let is_set = matches!(object, AnyObject::HttpPolicy(it) if it.spec.compatibility.is_some());
-    is_set.then(|| "spec.compatibility".to_owned())
-}
-
-pub(super) fn certificate_condition(object: &AnyObject) -> Option<String> {
+fn certificate_condition(object: &AnyObject) -> Option<String> {
     let AnyObject::AuthorizationPolicy(policy) = object else {
         return None;
     };
@@ -48,90 +33,10 @@ pub(super) fn certificate_condition(object: &AnyObject) -> Option<String> {
     })
 }
 
-pub(super) fn min_tls_version(object: &AnyObject) -> Option<String> {
-    listener_option(object, Listener::requires_tls13)
-}
-
-pub(super) fn revocation_lists(object: &AnyObject) -> Option<String> {
-    let is_set = matches!(object, AnyObject::Secret(it) if !it.spec.ca_crl.is_empty());
-    is_set.then(|| "data".to_owned())
-}
-
-/// Returns whether a workload is a proxy of a Gateway that has revocation lists for a port.
-pub(super) fn checks_revocation(mesh: &Mesh, _: &AnyObject, workload: &Name) -> bool {
-    let own = mesh
-        .gateways()
-        .keys()
-        .filter(|it| serves(mesh, workload, it));
-    let mut own = own.filter_map(|it| resolve(mesh, it));
-    own.any(|it| it.client_validation.values().any(|it| !it.crls.is_empty()))
-}
-
-pub(super) fn client_ca(object: &AnyObject) -> Option<String> {
-    listener_option(object, |it| it.client_ca().is_some())
-}
-
-fn listener_option(object: &AnyObject, is_set: fn(&Listener) -> bool) -> Option<String> {
-    let listeners = match object {
-        AnyObject::Gateway(gateway) => &gateway.spec.listeners,
-        AnyObject::ListenerSet(set) => &set.spec.listeners,
-        _ => return None,
-    };
-    let index = listeners.iter().position(is_set)?;
-    Some(format!("spec.listeners[{index}].tls.options"))
-}
-
-pub(super) fn skipped_verification(object: &AnyObject) -> Option<String> {
-    let is_set = matches!(object, AnyObject::BackendTlsPolicy(it) if it.spec.skips_verification());
-    is_set.then(|| "spec.options".to_owned())
-}
-
-/// Returns whether a stored object of a kind has a TLS option that older gateways lack.
-pub(super) fn has_tls_options(mesh: &Mesh, kind: Kind) -> bool {
-    let has_option = |it: &Listener| it.requires_tls13() || it.client_ca().is_some();
-    let is_strict = |listeners: &[Listener]| listeners.iter().any(has_option);
-    match kind {
-        Kind::Gateway => mesh
-            .gateways()
-            .values()
-            .any(|it| is_strict(&it.object.spec.listeners)),
-        Kind::ListenerSet => mesh
-            .listener_sets()
-            .values()
-            .any(|it| is_strict(&it.object.spec.listeners)),
-        Kind::Secret => mesh
-            .secrets()
-            .values()
-            .any(|it| !it.object.spec.ca_crl.is_empty()),
-        Kind::BackendTlsPolicy => mesh
-            .backend_tls_policies()
-            .values()
-            .any(|it| it.object.spec.skips_verification()),
-        _ => false,
-    }
-}
-
-/// Returns whether a workload is a proxy of a Gateway that applies the object.
-pub(super) fn is_applied_by(mesh: &Mesh, object: &AnyObject, workload: &Name) -> bool {
-    let gateways = gateways(mesh, object);
-    gateways.iter().any(|it| serves(mesh, workload, it))
-}
-
+/// Returns the Gateways that apply a policy.
 fn gateways(mesh: &Mesh, object: &AnyObject) -> BTreeSet<Name> {
     let name = name_of(object);
     let target = match object {
-        AnyObject::Gateway(_) => return BTreeSet::from([name]),
-        AnyObject::ListenerSet(set) => return BTreeSet::from([set.spec.gateway(&name)]),
-        AnyObject::BackendTlsPolicy(policy) => {
-            let mut found = BTreeSet::new();
-            for target in policy.spec.target_refs.iter().filter(|it| it.is_service()) {
-                let service = Name::new(name.namespace.as_str(), target.name.as_str());
-                for route in mesh.gateway_routes_to(&service) {
-                    found.extend(mesh.gateways_of(route));
-                }
-            }
-            return found;
-        }
         AnyObject::AuthorizationPolicy(policy) => policy.spec.target_ref.as_ref(),
         _ => object.attached_target(),
     };

@@ -1,11 +1,7 @@
 //! Detection of the objects that only gateways use, and of those that no gateway serves.
 
-pub mod overlaps;
+pub(super) mod overlaps;
 
-use controller_model::gateway::resolve;
-use controller_model::kinds::GatewayParametersSpec;
-use controller_model::kinds::gateway::GATEWAY_EXTENSIONS_LEVEL;
-use controller_model::kinds::service::AppProtocol;
 use controller_model::policies::policy_attachment::target_key;
 use controller_model::{AnyObject, Kind, Mesh, Name};
 
@@ -53,56 +49,6 @@ pub(super) fn unserved(mesh: &Mesh, object: &AnyObject) -> Option<(String, Strin
             (format!("spec.parentRefs[{index}]"), text)
         })
     })
-}
-
-/// Returns the field path and a warning for a GRPCRoute's backend that a gateway would call over
-/// HTTP/1.1, which it does only below `GATEWAY_EXTENSIONS_LEVEL`.
-pub(super) fn http1_grpc_backend(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
-    let route = object
-        .route()
-        .filter(|_| object.kind() == Kind::GrpcRoute && mesh.level() < GATEWAY_EXTENSIONS_LEVEL)?;
-    if !route.parents().iter().any(|it| it.kind.has_listeners()) {
-        return None;
-    }
-    let name = name_of(object);
-    for (index, rule) in route.rules().into_iter().enumerate() {
-        for backend in rule.backend_refs {
-            let (service, port) = (backend.service(&name), backend.port);
-            let is_http1 = mesh.service_port(&service, port).is_some_and(|it| {
-                !matches!(
-                    it.app_protocol,
-                    Some(AppProtocol::Grpc | AppProtocol::Http2 | AppProtocol::H2c)
-                )
-            });
-            if is_http1 {
-                let text = format!(
-                    "a gateway calls port {port} of Service {service} over HTTP/1.1; set its appProtocol to grpc"
-                );
-                return Some((format!("spec.rules[{index}].backendRefs"), text));
-            }
-        }
-    }
-    None
-}
-
-/// Returns the path of a field of `GatewayParameters`, if the object has it.
-pub(super) fn parameter(
-    object: &AnyObject,
-    field: &str,
-    is_set: fn(&GatewayParametersSpec) -> bool,
-) -> Option<String> {
-    let has_field = matches!(object, AnyObject::GatewayParameters(it) if is_set(&it.spec));
-    has_field.then(|| format!("spec.{field}"))
-}
-
-/// Returns whether a workload is a proxy of a Gateway that has these parameters.
-pub(super) fn is_configured_gateway(mesh: &Mesh, object: &AnyObject, workload: &Name) -> bool {
-    let AnyObject::GatewayParameters(parameters) = object else {
-        return false;
-    };
-    let served = mesh.gateways().keys().find(|it| serves(mesh, workload, it));
-    let resolved = served.and_then(|name| resolve(mesh, name));
-    resolved.is_some_and(|it| it.parameters == parameters.spec)
 }
 
 /// Returns whether a workload is a proxy of a Gateway.

@@ -2,10 +2,10 @@
 
 use std::cell::LazyCell;
 
-use xds_api::jwt::{SCOPE_CLAIM, SPACE_SEPARATED_CLAIMS};
+use xds_api::jwt::SPACE_SEPARATED_CLAIMS;
 
 use controller_model::kinds::JwtPolicySpec;
-use controller_model::kinds::jwt_policy::{ClaimCondition, is_nested_claim};
+use controller_model::kinds::jwt_policy::is_nested_claim;
 use controller_model::policies::server_policy::{ServerPolicy, ServerSpec};
 use controller_model::{AnyObject, Mesh, Name, in_namespace};
 
@@ -23,25 +23,12 @@ pub(super) fn fetched_keys(object: &AnyObject) -> Option<String> {
     Some(format!("spec.issuers[{index}]"))
 }
 
-pub(super) fn extended_field(object: &AnyObject) -> Option<String> {
-    spec(object)?.extended_field()
-}
-
 pub(super) fn required(object: &AnyObject) -> Option<String> {
     (!spec(object)?.optional).then(|| "spec".to_owned())
 }
 
 pub(super) fn optional(object: &AnyObject) -> Option<String> {
     spec(object)?.optional.then(|| "spec.optional".to_owned())
-}
-
-pub(super) fn optional_cookie(object: &AnyObject) -> Option<String> {
-    let mut sources = spec(object)?.token_sources.iter();
-    optional(object).filter(|_| sources.any(|it| it.cookie.is_some()))
-}
-
-pub(super) fn token_types(object: &AnyObject) -> Option<String> {
-    spec(object)?.token_types_field()
 }
 
 pub(super) fn closes_streams(object: &AnyObject) -> Option<String> {
@@ -67,36 +54,12 @@ pub(super) fn scope_as_audience(object: &AnyObject) -> Option<String> {
 
 /// Finds a condition on claims.
 pub(super) fn claims(object: &AnyObject) -> Option<String> {
-    find_claim(object, |_| true)
-}
-
-/// Finds a nested claim or a suffix.
-pub(super) fn extended_claim(object: &AnyObject) -> Option<String> {
-    find_claim(object, |it| it.has_suffix() || is_nested_claim(&it.name))
-}
-
-/// Finds a claim that is split at spaces only from feature level 3.
-pub(super) fn newer_scope_claim(object: &AnyObject) -> Option<String> {
-    find_claim(object, |it| {
-        it.name != SCOPE_CLAIM && SPACE_SEPARATED_CLAIMS.contains(&it.name.as_str())
-    })
-}
-
-/// Finds a value that can match a number.
-pub(super) fn numeric_claim(object: &AnyObject) -> Option<String> {
-    find_claim(object, |it| {
-        let mut values = it.values.iter().chain(&it.not_values);
-        values.any(|value| value.parse().is_ok_and(f64::is_finite))
-    })
-}
-
-fn find_claim(object: &AnyObject, test: fn(&ClaimCondition) -> bool) -> Option<String> {
     let AnyObject::AuthorizationPolicy(policy) = object else {
         return None;
     };
     let mut rules = policy.spec.rules.iter().enumerate();
     rules.find_map(|(rule_index, rule)| {
-        let index = rule.from.iter().position(|it| it.claims.iter().any(test))?;
+        let index = rule.from.iter().position(|it| !it.claims.is_empty())?;
         Some(format!("spec.rules[{rule_index}].from[{index}].claims"))
     })
 }

@@ -43,7 +43,6 @@ pub use dependents::Dependents;
 pub use dialect::Dialect;
 pub use enforcement::{LimitedProxies, OVERLOAD_WARNING};
 pub use gaps::{can_have_gaps, may_have_gaps};
-pub use gateways::overlaps;
 pub use limited::{LimitedClient, is_recent_envoy};
 pub use peering::closed_exports::newly_closed_exports;
 pub use peering::federated_bundles::{bundle_warning, unaccepted_bundle};
@@ -193,7 +192,6 @@ impl<'a> Audience<'a> {
         if !mesh.is_k8s_namespace(&object.metadata().namespace) {
             found.extend(gateways::unserved(mesh, object));
         }
-        found.extend(gateways::http1_grpc_backend(mesh, object));
         found.extend(self.shadows.find(object));
         found.extend(gateway_settings::ineffective_http_policy(mesh, object));
         found.extend(gateway_settings::unverified_certificate(mesh, object));

@@ -3,10 +3,10 @@
 pub(super) mod closed_exports;
 pub(super) mod federated_bundles;
 
+use controller_model::kinds::Failover;
 use controller_model::kinds::route::ServiceKind;
 use controller_model::kinds::workload::UpstreamKind;
-use controller_model::kinds::{Failover, fields::metadata::selects};
-use controller_model::{AnyObject, Mesh, Name, ObjectKey, references};
+use controller_model::{AnyObject, Mesh, ObjectKey, references};
 
 /// Returns the path of a field that sends traffic to other meshes.
 pub(super) fn remote_destination(object: &AnyObject) -> Option<String> {
@@ -118,14 +118,4 @@ pub fn resumed_roots([before, after]: [&Mesh; 2], object: &AnyObject) -> Option<
     let text = "the Peering resumes with the roots that the other mesh last sent, which differ from these; to trust only these, add the line `# reset` above them";
     let is_resumed = roots(after)?.iter().any(|root| !known.contains(root));
     is_resumed.then(|| ("spec.roots".to_owned(), text.to_owned()))
-}
-
-/// Returns whether a workload is an endpoint of a ServiceExport's Service.
-pub(super) fn is_exported(mesh: &Mesh, export: &AnyObject, workload: &Name) -> bool {
-    let service = super::gateways::name_of(export);
-    let spec = mesh.exported_spec(&service);
-    service.namespace == workload.namespace
-        && spec.is_some_and(|spec| {
-            !spec.selector.is_empty() && selects(&spec.selector, &mesh.merged_labels(workload))
-        })
 }

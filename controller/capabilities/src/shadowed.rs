@@ -238,8 +238,7 @@ mod tests {
         };
         // Routes from before an upgrade keep their order.
         for (level, order) in [(LEVEL, ["site", "a-new"]), (2, ["a-new", "site"])] {
-            let mut log = TestLog::new();
-            log.set_level(level);
+            let mut log = TestLog::at_level(level);
             let listeners =
                 "gatewayClassName: maille, listeners: [{name: http, port: 80, protocol: HTTP}]";
             log.put(&(service("web") + &object("Gateway", "edge", listeners)))

@@ -132,7 +132,7 @@ features! {
     MirrorsWithBackendHeaders {
         label: "`RequestMirror` in a rule whose backends add request headers",
         envoy: Ignored(
-            "Envoy would send those headers to the mirror too, so from feature level 4 it mirrors nothing",
+            "Envoy would send those headers to the mirror too, so it mirrors nothing",
         ),
         grpc: Ignored("calls are not mirrored"),
         detect: detect::mirror_with_backend_headers,
@@ -413,7 +413,7 @@ features! {
     ExternalBackends {
         label: "a route from a Service to an `ExternalService` of the same namespace",
         envoy: Partial(
-            "from feature level 4, clients in other namespaces cannot reach that backend, because Envoy does not check the addresses of its hosts; move the ExternalService to `maille-system`",
+            "clients in other namespaces cannot reach that backend, because Envoy does not check the addresses of its hosts; move the ExternalService to `maille-system`",
         ),
         grpc: Partial("calls to that backend fail"),
         detect: detect::namespaced_external_backend,
@@ -454,7 +454,7 @@ features! {
     }
     PeakEwma {
         label: "load balancing: `peakEwma`",
-        envoy: Ignored("Envoy uses `roundRobin` instead, or `leastRequest` below feature level 5"),
+        envoy: Ignored("Envoy uses `roundRobin` instead"),
         grpc: Ignored("proxyless gRPC uses `roundRobin` instead"),
         detect: |object| {
             detect::balancer(object, |balancer| balancer.algorithm == Algorithm::PeakEwma)

@@ -51,9 +51,10 @@ fn page() -> String {
     }
     page.push_str(GAPS_HEADER);
     for rule in gaps::GAP_RULES {
-        let clients = rule.clients.iter().filter(|client| {
-            **client != LimitedClient::OldEnvoy || !rule.clients.contains(&LimitedClient::Envoy)
-        });
+        let clients = rule
+            .clients
+            .iter()
+            .filter(|client| rule.reported_as(**client) == Some(**client));
         let clients = clients.map(|client| client.name()).collect::<Vec<_>>();
         let (label, clients, consequence) = (rule.label, clients.join(", "), rule.consequence);
         let result = if rule.denies { "fails" } else { "warns" };

@@ -96,7 +96,6 @@ mod tests {
                 format!("{{apiVersion: maille.dev/v1alpha1, kind: MeshSettings, metadata: {{name: default}}, spec: {{{spec}}}}}")
             });
             let mut log = TestLog::new();
-            log.set_level(xds_api::node::LEVEL);
             log.put(&old).into_result().unwrap();
             let meshed = Instance {
                 mesh_port: 4743,

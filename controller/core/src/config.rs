@@ -3,9 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
+use maille_process::config::FieldError;
+use maille_process::logging::LogFormat;
 use serde::Serialize;
-
-use crate::util::telemetry::LogFormat;
 
 mod admission;
 mod bundle_endpoint;
@@ -157,33 +157,10 @@ pub struct RootFiles {
 /// Logging settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct LogConfig {
-    /// A level, or directives such as `info,maille_controller::raft=debug`.
+    /// A level, or directives such as `info,maille_controller_raft=debug`.
     pub level: String,
     /// Text or JSON.
     pub format: LogFormat,
-}
-
-/// A validation error in a configuration file.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FieldError {
-    /// The field path, such as `listen.xds`. Empty if the error concerns the whole file.
-    pub field: String,
-    /// 1-based, or 0 if the error has no position.
-    pub line: u64,
-    /// The problem and how to fix it.
-    pub message: String,
-}
-
-impl std::fmt::Display for FieldError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        if self.line > 0 {
-            write!(f, "line {}: ", self.line)?;
-        }
-        if !self.field.is_empty() {
-            write!(f, "{}: ", self.field)?;
-        }
-        f.write_str(&self.message)
-    }
 }
 
 /// An error from loading the configuration.

@@ -14,7 +14,7 @@ use tonic::Status;
 use xds_api::maille::v1::LeaseId;
 use xds_api::maille::v1::{ShareRequest, ShareResponse};
 
-use controller_model::upgrade::UpgradeBlocker;
+use controller_model::upgrade::{UnservedMesh, UpgradeBlocker};
 use controller_model::{ApplyResult, IssuanceRecord, Proposal, Rejection, RejectionCode, State};
 
 /// How long [`wait_throttled`] ignores a channel after a change that it was not waiting for.
@@ -31,11 +31,20 @@ pub enum ConsensusError {
     Unavailable(String),
 }
 
+impl From<UnservedMesh> for ConsensusError {
+    fn from(unserved: UnservedMesh) -> Self {
+        Self::Unavailable(unserved.to_string())
+    }
+}
+
 /// A failure to finalize an upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FinalizeError {
     #[error(transparent)]
     Blocked(#[from] UpgradeBlocker),
+    /// Some controllers cannot reach the oldest feature level that this version serves.
+    #[error(transparent)]
+    Unserved(#[from] UnservedMesh),
     /// The name of a controller.
     #[error(
         "controller {0} does not respond, so its version is unknown; start it, or remove it with `maille members remove`"
@@ -50,7 +59,7 @@ pub trait Consensus: fmt::Debug + Send + Sync + 'static {
     /// Returns a watch of this controller's applied state.
     fn state(&self) -> watch::Receiver<Arc<State>>;
 
-    /// Returns a watch of whether this controller is the leader.
+    /// Returns a watch of whether this controller is the leader of a mesh that it serves.
     fn leader_watch(&self) -> watch::Receiver<bool>;
 
     /// Proposes a write through the leader. `Ok` means committed, but may hold a rejection.

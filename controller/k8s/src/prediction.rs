@@ -6,7 +6,6 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{DynamicObject, ObjectMeta};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::sync::pending::ObservedItem;
 use super::sync::resource_index::{ResourceIndex, mesh_metadata, object_key};
@@ -59,7 +58,7 @@ pub fn predict(old: &Value, new: &Value, state: &State) -> Option<State> {
         "Deployment" | "StatefulSet" | "DaemonSet" => {
             batch.pods = relabelled_pods(old, &new, state)?
         }
-        _ => add_object(&mut batch, object, new.is_null(), state)?,
+        _ => add_object(&mut batch, object, new.is_null())?,
     }
     Some(state.dry_run("", Command::Observe(batch)).0)
 }
@@ -182,7 +181,7 @@ fn relabelled_pods(old: &Value, new: &Value, state: &State) -> Option<Vec<Instan
     Some(pods.collect())
 }
 
-fn add_object(batch: &mut Observe, raw: &Value, is_deleted: bool, state: &State) -> Option<()> {
+fn add_object(batch: &mut Observe, raw: &Value, is_deleted: bool) -> Option<()> {
     let group = |version: &str| version.split_once('/').map(|(group, _)| group.to_owned());
     let raw_group = group(raw["apiVersion"].as_str()?);
     let is_kind =
@@ -207,7 +206,6 @@ fn add_object(batch: &mut Observe, raw: &Value, is_deleted: bool, state: &State)
             let mut index = ResourceIndex::default();
             // If gateways are disabled, the mesh has no Gateway that a route could attach to.
             index.has_gateways = true;
-            index.is_protected = state.mesh().level() >= PROTECTION_LEVEL;
             // No policy is enforced by a backend that needs a grant.
             index.update_grants(ReferenceGrants::mark_unavailable);
             match index.put(kind, object) {

@@ -8,13 +8,12 @@
 use kube::api::DynamicObject;
 use serde::Deserialize;
 use serde_json::Value;
-use xds_api::node::PROTECTION_LEVEL;
 use xds_api::other_meshes::ignored_settings_of_kind;
 
 use crate::client::versions;
 use crate::sync::resource_index::{self, messages};
 use crate::translate::reference_grant::ReferenceGrants;
-use crate::translate::routes::{self, RouteOptions, RouteOutcome};
+use crate::translate::routes::{self, RouteOutcome};
 use controller_capabilities::unaccepted_bundle;
 use controller_core::identity::now;
 use controller_model::kinds::fields::metadata::Metadata;
@@ -70,11 +69,13 @@ fn validate_resource(object: &Value, state: &State) -> ValidationResult {
     }
     if kind.is_route() {
         let parse = |has_gateways: bool| {
-            let options = RouteOptions {
+            routes::parse(
+                kind,
+                &metadata,
+                spec,
+                &ReferenceGrants::default(),
                 has_gateways,
-                is_protected: state.mesh().level() >= PROTECTION_LEVEL,
-            };
-            routes::parse(kind, &metadata, spec, &ReferenceGrants::default(), options)
+            )
         };
         if let RouteOutcome::Accepted(route) = parse(true) {
             result.subject = Some(route);

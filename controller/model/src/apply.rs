@@ -10,6 +10,7 @@ mod level;
 mod objects;
 mod observe;
 mod peering;
+pub(crate) mod replay;
 mod revocation;
 mod rollout;
 mod tokens;

@@ -248,7 +248,6 @@ mod tests {
     #[test]
     fn objects_and_endpoints_are_logged_with_their_services_and_authors() {
         let mut log = TestLog::new();
-        log.set_level(xds_api::node::LEVEL);
         let mut batch = shop(1);
         batch.objects[0].manager = "helm".to_owned();
         batch

@@ -79,23 +79,23 @@ pub enum Command {
     Revoke(Revocation),
     /// Removes a revocation.
     Unrevoke(Unrevoke),
-    /// Records the fetched keys of a JWT issuer. From feature level 2, as the policies are.
+    /// Records the fetched keys of a JWT issuer.
     UpdateKeySet(UpdateKeySet),
-    /// Records ACME accounts, orders and certificates. From feature level 3, as their settings are.
+    /// Records ACME accounts, orders and certificates.
     UpdateAcme(UpdateAcme),
-    /// Records the news from the link to a peered mesh. From feature level 3, as Peerings are.
+    /// Records the news from the link to a peered mesh.
     UpdateLink(UpdateLink),
-    /// Consumes an invitation and creates its Peering. From feature level 3, as invitations are.
+    /// Consumes an invitation and creates its Peering.
     RedeemInvitation(RedeemInvitation),
-    /// Adds a name to the trust domain, or makes one current. From feature level 3.
+    /// Adds a name to the trust domain, or makes one current.
     SetTrustDomain(SetTrustDomain),
-    /// Changes the request that waits for an external CA. From feature level 3.
+    /// Changes the request that waits for an external CA.
     SetRootRequest(SetRootRequest),
-    /// Stores or removes a policy handover. From feature level 4.
+    /// Stores or removes a policy handover.
     UpdateHandover(Handover),
-    /// Records that a complete snapshot was just stored as a backup. From feature level 4.
+    /// Records that a complete snapshot was just stored as a backup.
     RecordBackup,
-    /// Replaces sealed values after a change of the data key. From feature level 4.
+    /// Replaces sealed values after a change of the data key.
     Reseal(Reseal),
 }
 
@@ -111,7 +111,7 @@ pub struct Initialize {
     /// Generated at bootstrap and increased by every restore. Native clients reset when it changes.
     #[prost(uint64, tag = "3")]
     pub incarnation: u64,
-    /// See [`super::State::founding_id`]. From feature level 5.
+    /// See [`super::State::founding_id`].
     #[prost(string, tag = "4")]
     pub founding_id: String,
 }

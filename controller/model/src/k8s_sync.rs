@@ -6,9 +6,6 @@
 
 use super::{Instance, Kind, Name, ObjectKey, State};
 
-/// The feature level from which commands name the field manager of an object.
-pub const MANAGER_LEVEL: u32 = 3;
-
 /// The identity and version of a Kubernetes object.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct K8sSource {
@@ -57,7 +54,7 @@ pub struct ObservedObject {
     /// The Kubernetes object that it was translated from.
     #[prost(message, required, tag = "3")]
     pub source: K8sSource,
-    /// The field manager of its last change, such as `helm`. Empty below [`MANAGER_LEVEL`].
+    /// The field manager of its last change, such as `helm`. May be empty.
     #[prost(string, tag = "4")]
     pub manager: String,
 }

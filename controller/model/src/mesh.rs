@@ -6,11 +6,11 @@ mod prediction;
 mod tables;
 
 use super::security::trust_domain::AddedDomains;
+use crate::apply::replay::OldRule;
 use std::{net::IpAddr, sync::Arc};
 
 use imbl::{OrdMap, OrdSet};
 
-use super::kinds::gateway::GATEWAY_EXTENSIONS_LEVEL;
 use super::peering::{ImportTable, PeeringLink, RemovedPeering};
 use super::{
     AnyObject, Instance, Kind, MeshMode, Name, ObjectKey, Revocations, Root, RootPhase,
@@ -53,8 +53,6 @@ pub struct Mesh {
     pub(super) index: u64,
     pub(super) incarnation: u64,
     pub(super) level: u32,
-    /// The level before [`Mesh::at_level`] replaced it.
-    pub(super) replaced_level: Option<u32>,
     pub(super) original_domain: Arc<str>,
     pub(super) added_domains: Option<Arc<AddedDomains>>,
     pub(super) roots: Arc<Vec<Root>>,
@@ -131,24 +129,10 @@ impl Mesh {
         self.level
     }
 
-    /// Returns the feature level of the controllers, also in the view of an older client.
-    pub fn cluster_level(&self) -> u32 {
-        self.replaced_level.unwrap_or(self.level)
-    }
-
     /// Returns this mesh with another feature level, for a client that supports only that level.
     pub fn at_level(&self, level: u32) -> Self {
         Self {
             level,
-            replaced_level: Some(self.cluster_level()),
-            ..self.clone()
-        }
-    }
-
-    /// Returns this mesh as it will be once it reaches the level of the stricter protections.
-    pub fn finalized(&self) -> Self {
-        Self {
-            level: self.level.max(xds_api::node::PROTECTION_LEVEL),
             ..self.clone()
         }
     }
@@ -287,9 +271,10 @@ impl Mesh {
         let (kind, metadata) = (object.kind(), object.metadata());
         let name = Name::new(metadata.namespace.as_str(), metadata.name.as_str());
         let is_ordered = if kind.is_ranked_policy() {
-            self.level >= xds_api::node::PROTECTION_LEVEL
+            !self.follows(OldRule::PoliciesHaveNoAge)
         } else {
-            (kind.is_route() || kind == Kind::ListenerSet) && self.level >= GATEWAY_EXTENSIONS_LEVEL
+            (kind.is_route() || kind == Kind::ListenerSet)
+                && !self.follows(OldRule::RoutesHaveNoAge)
         };
         let has_age = is_ordered && metadata.creation_timestamp.is_none();
         let key = ObjectKey::new(kind, name);

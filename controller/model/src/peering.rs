@@ -12,27 +12,14 @@ mod conditions;
 
 use std::sync::Arc;
 
-use xds_api::peering::IMPORT_SUFFIX;
-
+use super::Mesh;
 use super::kinds::PeeringSpec;
-use super::{Mesh, Name};
+pub use crate::kinds::peering::{import_name, imported_name};
 pub(super) use imports::{ImportRow, ImportTable};
 pub use link::{
     GatewayFailure, GatewayProbes, LinkStatus, PeeringLink, RedeemInvitation, UpdateLink,
 };
 pub(super) use removed::RemovedPeering;
-
-/// Returns the name under which a Service's import takes the place of a Service.
-pub fn import_name(service: &Name) -> Name {
-    let name = format!("{}{IMPORT_SUFFIX}", service.name);
-    Name::new(service.namespace.as_str(), name)
-}
-
-/// The inverse of [`import_name`]. Returns `None` for any other name.
-pub fn imported_name(import: &Name) -> Option<Name> {
-    let name = import.name.strip_suffix(IMPORT_SUFFIX)?;
-    Some(Name::new(import.namespace.as_str(), name))
-}
 
 /// A Peering that is in effect.
 #[derive(Clone, Copy, Debug)]

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use xds_api::node::RECOVERY_LEVEL;
 
 use super::security::acme::AcmeAccount;
 use super::{
@@ -69,7 +68,7 @@ pub struct Member {
     /// The binary's version.
     #[prost(string, tag = "7")]
     pub version: String,
-    /// The lowest feature level that it implements.
+    /// The lowest feature level that it serves.
     #[prost(uint32, tag = "8")]
     pub min_level: u32,
     /// The highest feature level that it implements.
@@ -249,12 +248,10 @@ impl State {
         state.issuers.clear();
         // Raft terms restart in the new cluster.
         state.observed_term = 0;
-        if self.mesh.level >= RECOVERY_LEVEL {
-            state.issuance.restored_after = self.issuance.count;
-            // Only a restore changes the cluster id. Its backup was recorded after it was taken.
-            if cluster_id != self.cluster_id() {
-                state.last_backup = self.time_millis / 1000;
-            }
+        state.issuance.restored_after = self.issuance.count;
+        // Only a restore changes the cluster id. Its backup was recorded after it was taken.
+        if cluster_id != self.cluster_id() {
+            state.last_backup = self.time_millis / 1000;
         }
         state
     }

@@ -13,7 +13,9 @@ use super::{
     command::{DeleteObject, HealthChange, Initialize, PutObject, ReportHealth, WriteObjects},
 };
 use std::sync::Arc;
-use xds_api::{node::LEVEL, runtime::pem};
+use xds_api::node::LEVEL;
+
+pub use controller_resources::testing::key_pair;
 
 /// A state to which tests apply commands, one per log entry.
 #[derive(Debug)]
@@ -24,12 +26,18 @@ pub struct TestLog {
 }
 
 impl TestLog {
+    /// Returns an initialized mesh at the feature level of this version.
     pub fn new() -> Self {
+        Self::at_level(LEVEL)
+    }
+
+    pub fn at_level(level: u32) -> Self {
         let mut log = Self {
             state: State::default(),
             index: 0,
             time_millis: 1_800_000_000_000,
         };
+        log.state.mesh.level = level;
         log.run(Command::Initialize(Initialize {
             cluster_id: "c1".to_owned(),
             trust_domain: "test.mesh".to_owned(),
@@ -126,17 +134,6 @@ pub fn puts(yaml: &str) -> Command {
 pub fn service(name: &str) -> String {
     format!(
         "apiVersion: v1\nkind: Service\nmetadata: {{name: {name}}}\nspec: {{selector: {{app: {name}}}, ports: [{{port: 80, targetPort: 8080, appProtocol: http}}]}}\n---\n"
-    )
-}
-
-/// Returns a new self-signed certificate and its key, in PEM.
-pub fn key_pair() -> (String, String) {
-    let key = rcgen::KeyPair::generate().unwrap();
-    let parameters = rcgen::CertificateParams::new(["a.example".to_owned()]).unwrap();
-    let certificate = parameters.self_signed(&key).unwrap();
-    (
-        pem::certificate(certificate.der()),
-        pem::private_key(&key.serialize_der()),
     )
 }
 

@@ -1,12 +1,15 @@
 //! The state of an upgrade. Controllers can be rolled back until the upgrade is *finalized*, which
 //! raises the feature level to that of the new version.
 
-use xds_api::node::{HOLD_LABEL, LEVEL};
+mod unserved;
+
+use xds_api::node::{HOLD_LABEL, LEVEL, OLDEST_SERVED_LEVEL};
 
 use super::command::{SetLevel, StageObjects};
 use super::kinds::feature_levels;
 use super::kinds::fields::metadata::Metadata;
 use super::{Command, Kind, State};
+pub use unserved::UnservedMesh;
 
 /// The warning for an object that finalizes the upgrade.
 pub const FINALIZATION_WARNING: &str = "needs a higher feature level, so writing it finalizes the upgrade; the controllers then cannot be rolled back";
@@ -21,6 +24,15 @@ pub enum UpgradeBlocker {
     OlderControllers(Vec<String>),
     #[error("the feature level is held; remove the label {HOLD_LABEL} from MeshSettings first")]
     Held,
+}
+
+/// Returns the feature level to which `maille upgrade finalize` raises a mesh at `level`.
+pub const fn finalized_level(level: u32) -> u32 {
+    if level < OLDEST_SERVED_LEVEL {
+        OLDEST_SERVED_LEVEL
+    } else {
+        LEVEL
+    }
 }
 
 /// Returns whether the metadata of `MeshSettings` holds the feature level. Finalization cannot be

@@ -24,8 +24,7 @@ struct Cluster(TestLog);
 
 impl Cluster {
     fn new() -> Self {
-        let mut log = TestLog::new();
-        log.set_level(xds_api::node::PROTECTION_LEVEL);
+        let log = TestLog::new();
         let pods = [
             ("web-1", "web", "one"),
             ("web-2", "web", "two"),

@@ -111,8 +111,9 @@ struct Inner {
     core: watch::Sender<Option<Arc<RaftNode>>>,
     state: watch::Sender<Arc<State>>,
     leadership: watch::Sender<Leadership>,
+    /// Whether this controller is the leader of a mesh that it serves.
     is_leader: watch::Sender<bool>,
-    /// The current term, while this controller is the leader.
+    /// The current term, while `is_leader` holds.
     term: watch::Sender<Option<u64>>,
     proposals: mpsc::Sender<QueuedProposal>,
     queue: Mutex<Option<mpsc::Receiver<QueuedProposal>>>,
@@ -285,7 +286,7 @@ impl Raft {
             let text =
                 "there is no leader: too few controllers can reach each other; check `maille \
                  members`. If a majority have lost their disks, see \
-                 docs/guides/backup-and-restore.md";
+                 docs/guides/disaster-recovery.md";
             ConsensusError::Unavailable(text.into())
         })
     }

@@ -6,3 +6,4 @@ pub(super) mod static_members;
 pub(super) mod replacement;
 pub(super) mod decommission;
 pub(super) mod feature_level;
+mod unserved;

@@ -21,6 +21,7 @@ use xds_api::maille::v1 as proto;
 
 use super::core::RaftNode;
 use super::leadership::clock::LeaderClock;
+use super::membership::feature_level::is_admissible;
 use super::storage::payload;
 use super::transport::network::with_timeout;
 use super::types::{LeaderId, NodeId};
@@ -130,7 +131,7 @@ impl Raft {
         proposal: Proposal,
     ) -> Result<Option<ApplyResult>, ConsensusError> {
         let state = self.0.state.borrow().clone();
-        if state.check_level(&proposal.command).is_err() {
+        if !is_admissible(&state, &proposal.command) {
             return Ok(None);
         }
         drop(state);

@@ -13,6 +13,7 @@ mod address_changes;
 mod peer_port;
 mod reads;
 mod recovery;
+mod released_logs;
 mod replay;
 mod restarts;
 mod settings;

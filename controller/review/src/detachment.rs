@@ -23,7 +23,6 @@ use crate::finding::{Code, Finding};
 use comparison::Comparison;
 use controller_model::mesh::settings_name;
 use controller_model::{Kind, ObjectKey};
-pub use targets::policies_of_refused_rules;
 pub(crate) use targets::unresolved_targets;
 
 /// The limit on the policies that the findings of one change name.

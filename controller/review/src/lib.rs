@@ -19,7 +19,6 @@ mod standing;
 use change::Change;
 pub use controller_capabilities::OVERLOAD_WARNING;
 use controller_model::{AnyObject, Mesh};
-pub use detachment::policies_of_refused_rules;
 pub use finding::{Code, Finding, HIDDEN_POLICY_WARNING, Severity};
 pub use gaps::GapReview;
 pub use standing::standing;

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use xds_api::node::REVIEW_LEVEL;
-
 use crate::detachment::unresolved_targets;
 use crate::diversions::code_of;
 use crate::finding::{Code, Finding, Severity};
@@ -17,12 +15,6 @@ pub fn standing(
     includes: &dyn Fn(&str) -> bool,
     may_name: &dyn Fn(&str) -> bool,
 ) -> BTreeSet<Finding> {
-    // A finding that earlier releases lack must not fail the check of an upgrade.
-    let recent = if mesh.level() >= REVIEW_LEVEL {
-        Severity::Failure
-    } else {
-        Severity::Warning
-    };
     let mut findings = BTreeSet::new();
     let mut add = |code, object: &ObjectKey, severity, text| {
         findings.insert(Finding {
@@ -35,7 +27,7 @@ pub fn standing(
             let code = code_of(&bypass);
             let severity = match code {
                 Code::MissingInput => continue,
-                Code::Closed => recent,
+                Code::Closed => Severity::Failure,
                 _ if bypass.is_certain() => Severity::Failure,
                 _ => Severity::Warning,
             };
@@ -51,7 +43,7 @@ pub fn standing(
     }
     for policy in mesh.protective_policies(includes) {
         if let Some(text) = unproxied_target(mesh, &policy) {
-            add(Code::Detached, &policy, recent, text);
+            add(Code::Detached, &policy, Severity::Failure, text);
         }
         if let Some(condition) = mesh.handover_condition(&policy) {
             add(Code::Delayed, &policy, Severity::Warning, condition.message);

@@ -203,7 +203,7 @@ fn a_port_that_is_closed_to_everyone_loses_no_protection() {
 }
 
 #[test]
-fn check_fails_from_level_5_for_a_denying_canary_and_a_target_without_a_proxy() {
+fn check_fails_for_a_denying_canary_and_a_target_without_a_proxy() {
     let next = web("green").replace("name: web", "name: next");
     let canary = route(
         "r",
@@ -245,7 +245,6 @@ fn check_fails_from_level_5_for_a_denying_canary_and_a_target_without_a_proxy() 
         };
         let broken = mesh(&[&base, &fault]);
         assert_eq!(found(&broken), [(code, Severity::Failure)]);
-        assert_eq!(found(&broken.at_level(4)), [(code, Severity::Warning)]);
         assert_eq!(found(&write(&broken, &remedy)), []);
     }
 }

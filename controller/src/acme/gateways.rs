@@ -10,7 +10,6 @@ use xds_api::maille::v1::Proxy;
 
 use super::error::AttemptError;
 use crate::fleet::ClientsBackend;
-use controller_model::kinds::gateway::acme::ACME_LEVEL;
 
 /// The interval between two queries of all controllers, however many orders wait.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -32,7 +31,7 @@ impl GatewayProxies {
         }
     }
 
-    /// Fails unless a proxy with a Gateway's identity is connected, and all support challenges.
+    /// Fails unless a proxy with a Gateway's identity is connected.
     pub(super) async fn check(&self, identity: &str) -> Result<(), AttemptError> {
         self.check_at(identity, None).await
     }
@@ -73,16 +72,9 @@ fn path(identity: &str) -> impl Iterator<Item = &str> {
 /// Returns why the server must not validate a challenge yet. A registered proxy without a stream
 /// has no controller, and counts as lagging.
 fn blocker(proxies: &[&Proxy], index: Option<u64>) -> Option<String> {
-    let connected = || proxies.iter().filter(|it| !it.controller.is_empty());
-    if connected().next().is_none() {
+    if proxies.iter().all(|it| it.controller.is_empty()) {
         let text = "no proxy of the Gateway is connected; start `maille-proxy gateway`";
         return Some(text.to_owned());
-    }
-    if let Some(old) = connected().find(|it| it.max_level < ACME_LEVEL) {
-        let (node, version) = (&old.node, &old.version);
-        return Some(format!(
-            "the proxy {node} has version {version}, which cannot answer ACME challenges; upgrade it"
-        ));
     }
     let index = index?;
     let node = &proxies.iter().find(|it| !it.has_acked(index))?.node;
@@ -96,11 +88,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_proxy_must_support_and_have_the_challenge() {
-        let proxy = |node: &str, max_level: u32, clean_through: u64| Proxy {
+    fn every_proxy_must_have_the_challenge() {
+        let proxy = |node: &str, controller: &str, clean_through: u64| Proxy {
             node: node.to_owned(),
-            controller: if max_level == 0 { "" } else { "c1" }.to_owned(),
-            max_level,
+            controller: controller.to_owned(),
             clean_through,
             ..Proxy::default()
         };
@@ -109,13 +100,13 @@ mod tests {
             assert_eq!(found.is_empty(), expected.is_empty(), "{found}");
             assert!(found.contains(expected), "{found}");
         };
-        let (ready, lagging) = (proxy("ready", 3, 9), proxy("lagging", 3, 8));
-        let (old, absent) = (proxy("old", 2, 9), proxy("absent", 0, 0));
+        let ready = proxy("ready", "c1", 9);
+        let lagging = proxy("lagging", "c1", 8);
+        let absent = proxy("absent", "", 0);
         check(&[&ready], Some(9), "");
         check(&[&ready, &lagging, &absent], None, "");
         check(&[], None, "no proxy");
         check(&[&absent], None, "no proxy");
-        check(&[&ready, &old], None, "the proxy old has version");
         check(&[&ready, &lagging], Some(9), "lagging has not accepted");
         check(&[&ready, &absent], Some(9), "absent has not accepted");
     }

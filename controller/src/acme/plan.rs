@@ -118,7 +118,6 @@ mod tests {
     #[test]
     fn a_certificate_without_a_listener_stays_until_it_expires() {
         let mut log = TestLog::new();
-        log.set_level(3);
         log.put(&gateway(LISTENERS)).into_result().unwrap();
         log.run(Command::UpdateAcme(update("")));
         let check = |log: &mut TestLog, now: i64, expected: [usize; 3]| {

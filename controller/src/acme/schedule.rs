@@ -1,28 +1,18 @@
 //! Decides when a certificate is ordered, renewed and retried. No IO; times are Unix seconds.
 
+use std::time::Duration;
+
+use xds_api::backoff::Backoff;
+
 use super::error::AttemptError;
 use super::plan::CertificatePlan;
 use controller_model::security::acme::{AcmeFailure, AcmeRecord};
 
-/// A delay that grows with each failure in a row.
-struct RetryDelay {
-    first: i64,
-    factor: i64,
-    max: i64,
-}
-
 /// Let's Encrypt allows five failed validations of a hostname in an hour. This causes four.
-const AFTER_REJECTION: RetryDelay = RetryDelay {
-    first: 60,
-    factor: 4,
-    max: 4 * 3600,
-};
+const AFTER_REJECTION: Backoff =
+    Backoff::new(Duration::from_mins(1), Duration::from_hours(4)).with_factor(4);
 /// These attempts place no new order, so they count against no limit but that on requests.
-const AFTER_INTERRUPTION: RetryDelay = RetryDelay {
-    first: 2,
-    factor: 2,
-    max: 600,
-};
+const AFTER_INTERRUPTION: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_mins(10));
 /// The limit on a server's `Retry-After`. The longest limits of Let's Encrypt last a week.
 const MAX_RETRY_AFTER: i64 = 7 * 24 * 3600;
 /// Prevents a loop of orders if a server issues certificates that expire at once.
@@ -31,14 +21,6 @@ const MIN_RENEWAL_DELAY: i64 = 5;
 const JITTER_DIVISOR: i64 = 20;
 /// The limit on a committed error, which can quote the server.
 const MAX_ERROR_CHARS: usize = 1024;
-
-impl RetryDelay {
-    /// Returns the delay after `count` failures, which is at least 1.
-    fn after(&self, count: u32) -> i64 {
-        let growth = self.factor.saturating_pow(count - 1);
-        self.first.saturating_mul(growth).min(self.max)
-    }
-}
 
 /// Returns the time of the next attempt, which may have passed.
 pub(super) fn next_attempt(plan: &CertificatePlan, record: &AcmeRecord) -> i64 {
@@ -86,15 +68,17 @@ pub(super) fn record_failure(
     if previous.revision == plan.revision {
         (failure.rejections, failure.interruptions) = (previous.rejections, previous.interruptions);
     }
+    let retry_at =
+        |backoff: Backoff, count| now + backoff.delay_after(count).as_secs().cast_signed();
     match error {
         AttemptError::Waiting(_) => {}
         AttemptError::Interrupted(_) | AttemptError::Missing(_) | AttemptError::BadNonce => {
             failure.interruptions += 1;
-            failure.retry_at = now + AFTER_INTERRUPTION.after(failure.interruptions);
+            failure.retry_at = retry_at(AFTER_INTERRUPTION, failure.interruptions);
         }
         AttemptError::RateLimited(_) | AttemptError::Rejected(_) => {
             (failure.rejections, failure.interruptions) = (failure.rejections + 1, 0);
-            failure.retry_at = now + AFTER_REJECTION.after(failure.rejections);
+            failure.retry_at = retry_at(AFTER_REJECTION, failure.rejections);
         }
     }
     let asked = retry_after.filter(|at| *at > now && failure.retry_at != 0);
@@ -150,7 +134,7 @@ mod tests {
         check(AttemptError::RateLimited(String::new()), slow, true);
         check(AttemptError::internal(""), [2, 4, 8, 16, 32, 64], true);
         check(AttemptError::Waiting(String::new()), [0; 6], true);
-        assert_eq!(AFTER_INTERRUPTION.after(u32::MAX), 600);
+        assert_eq!(AFTER_INTERRUPTION.delay_after(u32::MAX).as_secs(), 600);
     }
 
     #[test]

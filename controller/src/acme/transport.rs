@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::header::RETRY_AFTER;
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
 use http_body_util::{BodyExt, Full};
 use instant_acme::{Account, AccountBuilder, BodyWrapper, BytesResponse, Error, Problem};
+use jiff::Timestamp;
 use parking_lot::Mutex;
 
 use super::error::problem_type;
@@ -36,7 +36,6 @@ impl Transport {
                 ca_certificates: plan.issuer.ca_certificates.clone(),
             },
             timeout: REQUEST_TIMEOUT,
-            requires_ok: false,
         };
         Self {
             client: Arc::new(client),
@@ -72,9 +71,7 @@ impl Transport {
         }
         let request = Request::from_parts(head, body.to_bytes());
         let response = self.client.send(&url, request).await.map_err(failed)?;
-        let header = response.headers().get(RETRY_AFTER);
-        *self.retry_after.lock() =
-            header.and_then(|it| parse_retry_after(it.to_str().ok()?, now()));
+        *self.retry_after.lock() = retry_time(response.headers(), now());
         if !response.status().is_success() {
             let problem = acme_problem(&response);
             let problem = problem.ok_or_else(|| failed(RequestError::Status(response.status())))?;
@@ -101,24 +98,27 @@ fn acme_problem(response: &Response<Bytes>) -> Option<Problem> {
     problem.filter(|it| problem_type(it).is_some())
 }
 
-/// Parses a number of seconds or a date (RFC 9110 §10.2.3).
-fn parse_retry_after(text: &str, now: i64) -> Option<i64> {
-    if let Ok(seconds) = text.parse::<i64>() {
-        return Some(now.saturating_add(seconds));
-    }
-    let date = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text);
-    date.ok().map(|date| date.as_second())
+/// Returns the time that `Retry-After` names. Both times are Unix seconds.
+fn retry_time(headers: &HeaderMap, now: i64) -> Option<i64> {
+    let delay = xds_api::retry_after::delay(headers, Timestamp::from_second(now).ok()?)?;
+    Some(now.saturating_add_unsigned(delay.as_secs()))
 }
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderValue;
+    use http::header::RETRY_AFTER;
+
     use super::*;
 
     #[test]
     fn retry_after_is_a_delay_or_a_date() {
-        assert_eq!(parse_retry_after("120", 1_000), Some(1_120));
-        let date = "Sun, 06 Nov 1994 08:49:37 GMT";
-        assert_eq!(parse_retry_after(date, 1_000), Some(784_111_777));
-        assert_eq!(parse_retry_after("soon", 1_000), None);
+        let time = |text| {
+            let headers = HeaderMap::from_iter([(RETRY_AFTER, HeaderValue::from_static(text))]);
+            retry_time(&headers, 1_000)
+        };
+        assert_eq!(time("120"), Some(1_120));
+        assert_eq!(time("Sun, 06 Nov 1994 08:49:37 GMT"), Some(784_111_777));
+        assert_eq!(time("soon"), None);
     }
 }

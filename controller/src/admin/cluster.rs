@@ -19,6 +19,7 @@ use controller_core::consensus::FinalizeError;
 use controller_core::identity::rekey;
 use controller_k8s::K8sSyncMetrics;
 use controller_model::State;
+use controller_model::upgrade::finalized_level;
 use controller_raft::{Consistency, MemberStatus, MembershipError, Raft};
 
 /// The Raft implementation of the cluster RPCs.
@@ -161,7 +162,7 @@ impl ClusterBackend for RaftClusterBackend {
         match self.raft.finalize_upgrade(author.as_str()).await {
             Ok(previous_level) => Ok(FinalizeUpgradeResponse {
                 previous_level,
-                level: LEVEL,
+                level: finalized_level(previous_level),
             }),
             Err(FinalizeError::Consensus(error)) => Err(error.into()),
             Err(error) => Err(Status::failed_precondition(error.to_string())),

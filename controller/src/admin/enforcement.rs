@@ -9,7 +9,7 @@ use xds_api::node::ENFORCEMENT_HEADER;
 use xds_api::port_set::PortSet;
 
 use super::usage::RecentCalls;
-use super::{Principal, finalization, view};
+use super::{Principal, view};
 use controller_capabilities::{LimitedProxies, can_have_gaps, may_have_gaps, unaccepted_bundle};
 use controller_core::identity::now;
 use controller_k8s::ExcludedNamespaces;
@@ -71,7 +71,8 @@ pub(super) fn list(
         gaps,
         faults,
         bypasses: Some(bypasses),
-        finalization: Some(finalization::list(state, is_visible)),
+        // No finalization from a served feature level changes the meaning of an object.
+        finalization: Some(api::FinalizationChanges::default()),
         open_hosts: Some(open_hosts(mesh, is_visible)),
         silent_controllers: streams.silent_controllers,
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tonic::Status;
-use xds_api::maille::v1::{HealthRequest, HealthResponse, StatusResponse};
+use xds_api::maille::v1::{BackupStatus, HealthRequest, HealthResponse, StatusResponse};
 
 use super::backends::ClusterBackend;
 use super::objects::rollouts;
@@ -46,6 +46,7 @@ impl HealthHandler {
             CaState::Sealed(reason) => reason.clone(),
             CaState::Waiting | CaState::Issuing => String::new(),
         };
+        let unserved = state.check_served().err();
         Ok(HealthResponse {
             status: Some(status),
             has_quorum,
@@ -56,11 +57,15 @@ impl HealthHandler {
             disk: self.cluster.disk_space(),
             memory: self.clients.memory(),
             key_error,
+            level_error: unserved.map(|error| error.to_string()).unwrap_or_default(),
             secrets_problem: self.secrets.problem().await.unwrap_or_default(),
             digest: self.cluster.state_digest(),
             leadership_losses: self.cluster.leadership_losses(),
             unwatched_resources: self.cluster.unwatched_resources(),
-            backup: super::backup_status(&state, self.cluster.backup_max_age()),
+            backup: Some(BackupStatus {
+                last_at: state.last_backup(),
+                max_age_seconds: self.cluster.backup_max_age(),
+            }),
         })
     }
 

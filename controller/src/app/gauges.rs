@@ -8,7 +8,6 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
-use crate::admin::backup_status;
 use controller_core::identity::{Authority, CaState, now};
 use controller_core::security::pki;
 use controller_model::gateway::resolve;
@@ -88,14 +87,11 @@ pub(super) struct BackupGauges {
 impl Collector for BackupGauges {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         let out = &mut encoder;
-        let state = self.raft.state().borrow().clone();
-        let Some(backup) = backup_status(&state, self.max_age_seconds) else {
-            return Ok(());
-        };
+        let last_at = self.raft.state().borrow().last_backup();
         let help = "Time of the last complete backup, in Unix seconds, or 0";
-        gauge(out, "backup_timestamp_seconds", help, backup.last_at)?;
+        gauge(out, "backup_timestamp_seconds", help, last_at)?;
         let help = "Age at which the last backup is overdue, or 0 if no backups are expected";
-        gauge(out, "backup_max_age_seconds", help, backup.max_age_seconds)
+        gauge(out, "backup_max_age_seconds", help, self.max_age_seconds)
     }
 }
 

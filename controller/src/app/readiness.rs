@@ -1,5 +1,5 @@
 //! Readiness: the controller is a voting member with a committed record, is in contact with a
-//! leader, and can sign certificates.
+//! leader, serves the mesh's feature level, and can sign certificates.
 
 use tokio::sync::watch;
 
@@ -28,6 +28,10 @@ pub(super) fn watch(
     checks.start("ready: member record", raft.state(), move |state| {
         let known = state.members().values().any(|member| member.name == name);
         (!known).then(|| "the member record of this controller is not committed yet".to_owned())
+    });
+    checks.start("ready: feature level", raft.state(), |state| {
+        let unserved = state.check_served().err()?;
+        Some(unserved.to_string())
     });
     checks.start("ready: leader", raft.leadership(), |leadership| {
         let is_leaderless = leadership.leader.is_none();

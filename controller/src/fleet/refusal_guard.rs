@@ -1,4 +1,5 @@
-//! Keeps the hosts of another mesh from all services of the xDS port, and records refused streams.
+//! Closes the services of the xDS port to the hosts of another mesh, and to all clients of a mesh
+//! that this version does not serve. Records refused streams.
 
 use std::convert::Infallible;
 use std::task::{Context, Poll};
@@ -17,6 +18,9 @@ use controller_core::security::tls::Caller;
 /// The RPC with which every sidecar and agent subscribes.
 const ADS_PATH: &str =
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
+
+/// The RPCs with which a controller joins.
+const JOIN_PATHS: [&str; 2] = ["/maille.v1.Identity/Bundle", "/maille.v1.Identity/Secrets"];
 
 /// The services of the xDS port.
 #[derive(Debug, Clone)]
@@ -45,6 +49,14 @@ where
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let authority = self.authority.clone();
+        let states = authority.consensus().state();
+        let state = states.borrow().clone();
+        if let Err(unserved) = state.check_served()
+            && !JOIN_PATHS.contains(&request.uri().path())
+        {
+            return refuse(unserved);
+        }
         let leaf = request
             .extensions()
             .get::<Caller>()
@@ -52,13 +64,8 @@ where
         let Some(leaf) = leaf.filter(|leaf| !is_controller(leaf)) else {
             return Box::pin(self.service.call(request));
         };
-        let (authority, states) = (self.authority.clone(), self.authority.consensus().state());
-        let state = states.borrow().clone();
         if let Err(error) = authority.refusals().check_mesh(&state, &leaf) {
-            // With this code, a proxy keeps its configuration and tries the other controllers.
-            return Box::pin(ready(
-                Ok(Status::unavailable(error.to_string()).into_http()),
-            ));
+            return refuse(error);
         }
         let is_ads = request.uri().path() == ADS_PATH;
         let responding = self.service.call(request);
@@ -78,6 +85,12 @@ where
     }
 }
 
+/// Responds with a code after which a proxy keeps its configuration, and tries other controllers.
+fn refuse(reason: impl ToString) -> BoxFuture<'static, Result<http::Response<Body>, Infallible>> {
+    let status = Status::unavailable(reason.to_string());
+    Box::pin(ready(Ok(status.into_http())))
+}
+
 /// Returns whether the caller is a controller, which comes from a peered mesh.
 fn is_controller(leaf: &CertificateInfo) -> bool {
     let identity = leaf.spiffe_id().unwrap_or_default();
@@ -91,6 +104,7 @@ fn is_controller(leaf: &CertificateInfo) -> bool {
 fn lasting_reason(status: &Status, leaf: &CertificateInfo) -> Option<Reason> {
     match status.code() {
         Code::Unavailable if status.message().starts_with(AHEAD_PREFIX) => Some(Reason::Ahead),
+        Code::FailedPrecondition => Some(Reason::Outdated),
         // A pod is denied for a moment while its name still belongs to its predecessor.
         Code::PermissionDenied if !leaf.is_pod() => Some(Reason::Other),
         _ => None,

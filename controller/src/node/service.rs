@@ -20,8 +20,6 @@ use controller_core::util::supervise::Stage;
 use controller_k8s::{AckSource, K8sTokenReviewer, NamespaceCache, NodeApi};
 use controller_model::State;
 
-/// Older controllers accept no grants, and give a pod on standby no identity.
-const NODE_LEVEL: u32 = 3;
 /// Any client can send a first report. It has at most an error for each of a node's pods.
 const MAX_REPORT_BYTES: usize = 512 << 10;
 
@@ -76,11 +74,6 @@ impl NodeService {
                 "the service account {}/{} is not the node daemon's, which is {}/{DAEMON_NAME}; \
                  check the value node.namespace of the chart maille",
                 account.namespace, account.name, backends.namespace
-            )));
-        }
-        if backends.states.borrow().mesh().level() < NODE_LEVEL {
-            return Err(Status::failed_precondition(format!(
-                "the node mode needs feature level {NODE_LEVEL}; finish the upgrade of the controllers"
             )));
         }
         let node = backends

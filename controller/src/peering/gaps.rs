@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use tonic::Code;
 use xds_api::maille::v1::trust_gap::Kind;
 use xds_api::maille::v1::{ReceivedTrustResponse, Revoked, TrustGap};
 
@@ -27,12 +26,6 @@ fn gap(kind: Kind, is_unsafe: bool, message: String) -> TrustGap {
 
 /// Returns the gap of a mesh that has not reported what it has received.
 pub(super) fn without_receipt(peered: PeeredMesh<'_>, errors: &DialErrors) -> TrustGap {
-    let mut codes = errors.0.iter().map(|(_, status)| status.code());
-    if codes.any(|code| code == Code::Unimplemented) {
-        let message = "runs a release before 0.4.0 and cannot confirm revocations, so it may still admit a revoked caller; run `maille check` there, and upgrade it";
-        let is_linked = peered.is_connected() && peered.has_confirmed();
-        return gap(Kind::TooOld, !is_linked, message.to_owned());
-    }
     let message = format!(
         "does not respond, so it may lack revocations ({errors}); restore the link, or run `maille peering remove {}` if that mesh is gone",
         peered.name

@@ -9,7 +9,6 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use xds_api::maille::v1::{ExportUpdate, ExportedEndpoint, ExportedService, PeeringTrust};
-use xds_api::node::PROTECTION_LEVEL;
 use xds_api::spiffe::SpiffeId;
 
 use super::batches;
@@ -34,8 +33,6 @@ const MAX_REJECTIONS: usize = 100;
 #[derive(Debug)]
 pub(super) struct Importer {
     spec: PeeringSpec,
-    /// The feature level at which the stream began.
-    pub(super) level: u32,
     trust: Option<PeeringTrust>,
     services: BTreeMap<Name, Arc<ExportedService>>,
     endpoint_count: usize,
@@ -56,7 +53,6 @@ impl Importer {
             .collect();
         Self {
             spec: peered.spec.clone(),
-            level: mesh.level(),
             trust: peered.trust().cloned(),
             endpoint_count: services.values().map(|it| endpoint_count(it)).sum(),
             unlisted: Some(services.keys().cloned().collect()),
@@ -225,7 +221,7 @@ impl Importer {
             Some(address) if !self.spec.allows_address(address) => {
                 Some("is outside the Peering's `networks`")
             }
-            Some(address) if self.level >= PROTECTION_LEVEL && self.spec.is_host_local(address) => {
+            Some(address) if self.spec.is_host_local(address) => {
                 Some("would lead each client to its own host; list it in the Peering's `networks`")
             }
             Some(_) => None,
@@ -283,7 +279,6 @@ pub(crate) fn check_import(input: &[u8]) {
         return;
     };
     let mut log = peered_log();
-    log.set_level(PROTECTION_LEVEL);
     let mesh = log.state.mesh();
     let mut importer = Importer::new(
         mesh,

@@ -10,7 +10,6 @@ use tonic::{Code, Status};
 use xds_api::maille::v1::{
     MeshDescription, PeeringInvitation, PeeringOptions, RedeemInvitationRequest,
 };
-use xds_api::node::PROTECTION_LEVEL;
 use xds_api::runtime::pem;
 
 use super::dial;
@@ -80,7 +79,7 @@ impl Acceptance {
         peering_for(&caller, &PeeringOptions::default())?;
         let peering = peering_for(&invitation.inviter.unwrap_or_default(), options)?;
         Ok(Self {
-            peering: with_reset(state, peering, &invitation.id),
+            peering: with_reset(peering, &invitation.id),
             request: RedeemInvitationRequest {
                 id: invitation.id,
                 secret: invitation.secret,
@@ -152,7 +151,7 @@ pub(super) fn redemption(
     let options = PeeringOptions::decode(token.peering_options.clone());
     let options = options.map_err(|error| Status::internal(error.to_string()))?;
     let peering = peering_for(&request.caller.clone().unwrap_or_default(), &options)?;
-    let peering = with_reset(state, peering, &token.id);
+    let peering = with_reset(peering, &token.id);
     if token.used_at != 0 {
         let stored = state.mesh().peered_mesh(&peering.metadata.name);
         let is_retry = token.used_by == peering.spec.trust_domain
@@ -182,10 +181,7 @@ pub(crate) fn own_manifest(state: &State, options: &PeeringOptions) -> Result<St
 
 fn parse(text: &str) -> Result<PeeringInvitation, String> {
     // Mail and chat programs wrap long lines.
-    let text: String = text
-        .trim_start_matches('\u{feff}')
-        .split_whitespace()
-        .collect();
+    let text: String = text.split_whitespace().collect();
     let body = text.strip_prefix(PREFIX).ok_or_else(|| {
         format!("not an invitation: it must start with `{PREFIX}`; pass the output of `maille peering invite`, or `- < FILE` for a file")
     })?;
@@ -261,15 +257,9 @@ fn peering_for(
 
 /// Adds a unique `# reset` line to `roots`. An invitation has the current roots, so its Peering
 /// must not resume those of a removed one.
-fn with_reset(
-    state: &State,
-    mut peering: Object<PeeringSpec>,
-    invitation: &str,
-) -> Object<PeeringSpec> {
-    if state.mesh().level() >= PROTECTION_LEVEL {
-        let id: String = invitation.matches(char::is_alphanumeric).collect();
-        peering.spec.roots = format!("# reset by invitation {id}\n{}", peering.spec.roots);
-    }
+fn with_reset(mut peering: Object<PeeringSpec>, invitation: &str) -> Object<PeeringSpec> {
+    let id: String = invitation.matches(char::is_alphanumeric).collect();
+    peering.spec.roots = format!("# reset by invitation {id}\n{}", peering.spec.roots);
     peering
 }
 

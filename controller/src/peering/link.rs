@@ -10,7 +10,6 @@ use tonic::Status;
 use tracing::{debug, info, warn};
 use xds_api::backoff::Backoff;
 use xds_api::maille::v1::WatchExportsRequest;
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::importer::Importer;
 use super::probe::{self, PROBE_INTERVAL};
@@ -127,9 +126,6 @@ impl Link {
             if importer.is_current() {
                 *last_current = Instant::now();
             }
-            if self.context.consensus.state().borrow().mesh().level() > importer.level {
-                return Err("the imports must be validated at the new feature level".to_owned());
-            }
         }
     }
 
@@ -183,9 +179,6 @@ impl Link {
 
     async fn probe_once(&self, previous: &mut Vec<GatewayFailure>) -> Result<(), Status> {
         let state = self.context.consensus.state().borrow().clone();
-        if state.mesh().level() < PROTECTION_LEVEL {
-            return Ok(());
-        }
         let (peered, certificate) = (self.peered(&state)?, self.context.tls.client_certificate());
         let connector = dial::connector(&peered.spec.trust_domain, &peered.roots(), certificate);
         let latest = probe::probe_all(peered.spec, &connector).await;

@@ -7,7 +7,6 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
-use xds_api::node::PROTECTION_LEVEL;
 
 use controller_core::consensus::LeaderConsensus;
 
@@ -23,13 +22,12 @@ impl Collector for PeeringGauges {
             return Ok(());
         }
         let state = self.0.state().borrow().clone();
-        let is_probing = state.mesh().level() >= PROTECTION_LEVEL;
         let (mut connected, mut confirmed, mut gateways) = (Vec::new(), Vec::new(), Vec::new());
         for peered in state.mesh().peered_meshes() {
             let label = ("peering", peered.name);
             connected.push((vec![label], peered.is_connected()));
             confirmed.push((vec![label], peered.is_connected() && peered.has_confirmed()));
-            for gateway in peered.spec.gateways.iter().filter(|_| is_probing) {
+            for gateway in &peered.spec.gateways {
                 let mut failures = peered.gateway_failures().iter();
                 let is_up = failures.all(|it| it.gateway != *gateway);
                 gateways.push((vec![label, ("gateway", gateway.as_str())], is_up));

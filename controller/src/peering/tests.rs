@@ -109,23 +109,19 @@ fn invalid_data_is_rejected_alone_and_reported() {
 
 #[test]
 fn a_host_local_endpoint_is_imported_only_if_the_peering_allows_it() {
-    for (level, spec, address, expected) in [
-        (3, json!({}), "127.0.0.1", "a:1"),
-        (4, json!({}), "127.0.0.1", "a:0"),
-        (4, json!({}), "::ffff:169.254.7.7", "a:0"),
-        (4, json!({"networks": ["127.0.0.0/8"]}), "127.0.0.1", "a:1"),
-        (4, json!({"controllers": ["[::1]:1"]}), "127.0.0.1", "a:1"),
-        (4, json!({"controllers": ["[::1]:1"]}), "fe80::7", "a:0"),
+    for (spec, address, expected) in [
+        (json!({}), "127.0.0.1", "a:0"),
+        (json!({}), "::ffff:169.254.7.7", "a:0"),
+        (json!({"networks": ["127.0.0.0/8"]}), "127.0.0.1", "a:1"),
+        (json!({"controllers": ["[::1]:1"]}), "127.0.0.1", "a:1"),
+        (json!({"controllers": ["[::1]:1"]}), "fe80::7", "a:0"),
     ] {
         let mut log = peered_log();
         log.put(&peering(spec)).into_result().unwrap();
-        if level > 3 {
-            log.set_level(level);
-        }
         let (mut importer, mut service) = (importer(&log), remote("shop", "a", 80));
         service.ports[0].endpoints[0].address = address.to_owned();
         let found = import(&mut log, &mut importer, list(vec![service], true));
-        assert_eq!(found, [expected], "{address} at level {level}");
+        assert_eq!(found, [expected], "{address}");
     }
 }
 
@@ -236,15 +232,8 @@ fn a_receipt_shows_what_the_other_mesh_lacks() {
         &[(GapKind::OfflineProxies, false)],
     );
 
-    let mut errors = DialErrors(vec![("a:1".to_owned(), tonic::Status::unavailable(""))]);
+    let errors = DialErrors(vec![("a:1".to_owned(), tonic::Status::unavailable(""))]);
     assert!(gaps::without_receipt(peered, &errors).is_unsafe);
-    errors
-        .0
-        .push(("b:1".to_owned(), tonic::Status::unimplemented("")));
-    assert_eq!(
-        gaps::without_receipt(peered, &errors).kind(),
-        GapKind::TooOld
-    );
 }
 
 #[test]

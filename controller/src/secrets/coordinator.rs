@@ -16,7 +16,6 @@ use controller_core::consensus::Consensus;
 use controller_core::identity::{now, rekey};
 use controller_core::security::peer_ca::{self, AdminGrant, ClusterSecrets, StepConflict};
 use controller_model::command::RevokeToken;
-use controller_model::security::reseal::SECRETS_ROTATION_LEVEL;
 use controller_model::{Command, Kind, Proposal, State, TokenPurpose};
 use controller_raft::SecretsHandler;
 
@@ -54,11 +53,6 @@ impl SecretsBackend for SecretsCoordinator {
     ) -> Result<RotateSecretsResponse, Status> {
         use SecretsStep as Step;
         let state = Consensus::read(&self.local.raft).await?;
-        if state.mesh().level() < SECRETS_ROTATION_LEVEL {
-            let remedy = state.upgrade_remedy();
-            let text = format!("a rotation needs feature level {SECRETS_ROTATION_LEVEL}: {remedy}");
-            return Err(Status::failed_precondition(text));
-        }
         let (committed, key, step) = (committed_key(&state)?, &*request.key_id, request.step());
         let members = self.update_all(update(Step::None, "")).await?;
         let due = progress::next_step(committed, &members);

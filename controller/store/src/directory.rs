@@ -5,12 +5,11 @@
 
 use parking_lot::{Mutex, MutexGuard};
 use std::fmt;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::FlockOperation;
 use uuid::Uuid;
 
 use super::StoreError;
@@ -219,12 +218,12 @@ impl DataDirectory {
 fn lock(path: &Path) -> Result<File, StoreError> {
     let file = path.join(LOCK_FILE);
     let lock = File::create(&file).map_err(|e| StoreError::io("create", &file, e))?;
-    match rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) {
+    match lock.try_lock() {
         Ok(()) => Ok(lock),
-        Err(rustix::io::Errno::WOULDBLOCK) => Err(StoreError::InUse {
+        Err(TryLockError::WouldBlock) => Err(StoreError::InUse {
             path: path.to_path_buf(),
         }),
-        Err(e) => Err(StoreError::io("lock", &file, e.into())),
+        Err(TryLockError::Error(e)) => Err(StoreError::io("lock", &file, e)),
     }
 }
 

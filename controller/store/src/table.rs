@@ -9,7 +9,7 @@ mod writer;
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -19,8 +19,6 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rustix::fs::FlockOperation;
-use rustix::io::Errno;
 
 use super::StoreError;
 use super::file_system::{self, FileSystem};
@@ -284,14 +282,13 @@ fn wait_for_lock(path: &Path) -> Result<(), StoreError> {
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(()),
         Err(e) => return Err(StoreError::io("open", &database, e)),
     };
-    let lock = |operation| rustix::fs::flock(&file, operation);
-    let lock_error = |e: Errno| StoreError::io("lock", &database, e.into());
+    let lock_error = |e| StoreError::io("lock", &database, e);
     for _ in 0..LOCK_ATTEMPTS {
-        match lock(FlockOperation::NonBlockingLockExclusive) {
-            Err(Errno::WOULDBLOCK) => std::thread::sleep(LOCK_RETRY_DELAY),
+        match file.try_lock() {
+            Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY_DELAY),
             // Unlock explicitly: a child process being spawned may briefly share the descriptor.
-            Ok(()) => return lock(FlockOperation::Unlock).map_err(lock_error),
-            Err(e) => return Err(lock_error(e)),
+            Ok(()) => return file.unlock().map_err(lock_error),
+            Err(TryLockError::Error(e)) => return Err(lock_error(e)),
         }
     }
     Err(StoreError::InUse {

@@ -16,7 +16,7 @@ use super::interest::SnapshotPosition;
 use super::invalidation::{ChangeSet, Invalidation, InvalidationKey, NamePattern, invalidate};
 use super::names::ServicePortRef;
 use super::scope::{ClientContext, Dialect, Scope};
-use super::translate::native::{deny_for_older_proxy, unverified_host};
+use super::translate::native::unverified_host;
 use super::translate::{
     TranslatedResource, locality_endpoints, relevant_location, routing_service, translate,
 };
@@ -251,10 +251,7 @@ impl ResourceCache {
                 if scope.dialect != Dialect::Native || kind != TypeUrl::Listener {
                     return None;
                 }
-                match scope.older_level {
-                    Some(level) => deny_for_older_proxy(mesh, client.namespace, level, name),
-                    None => unverified_host(mesh, client.namespace, name),
-                }
+                unverified_host(mesh, client.namespace, name)
             }),
         }
     }

@@ -448,7 +448,6 @@ mod tests {
         use controller_model::{Command, Name};
 
         let mut log = TestLog::new();
-        log.set_level(xds_api::node::LEVEL);
         log.run(Command::Register(instance("web", 1)))
             .into_result()
             .unwrap();

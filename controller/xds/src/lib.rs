@@ -34,6 +34,5 @@ pub use shares::ShareService;
 pub use traffic::TrafficReportService;
 pub use translate::native::{DEFAULT_TTL_SECONDS, egress_policy};
 pub use translate::protection;
-pub use translate::widened_route_policies;
 pub use translate::{CONNECT_TIMEOUT, gateway_identity, mtls_at, retain_eligible, revoked_peers};
 pub use translate::{allow_policies, identity, ranked_matches, rule_number, served_gateway};

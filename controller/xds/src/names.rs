@@ -313,9 +313,9 @@ http_filter_name! {
 /// The limits that one of an Envoy's filters has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LimitStage {
-    /// The enforced limits. From feature level 4, only those for each key.
+    /// The enforced limits for each key.
     Enforce,
-    /// The enforced totals, from feature level 4.
+    /// The enforced totals.
     Total,
     Audit,
 }

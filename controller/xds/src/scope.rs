@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 
-use xds_api::node::PROTECTION_LEVEL;
 use xds_api::workload_digest::WorkloadDigest;
 
 use super::translate::{gateway_identity, identity};
@@ -79,7 +78,7 @@ pub(crate) struct ClientIdentity {
 /// The instance that a client belongs to. A name outlives its pods and processes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum InstanceClaim {
-    /// Any instance: the client is a gateway, an Envoy or a gRPC app on a host, or predates 0.4.0.
+    /// Any instance: the client is a gateway, or an Envoy or a gRPC app on a host.
     #[default]
     Any,
     /// The pod with this UID, from the client's certificate.
@@ -126,12 +125,11 @@ impl ClientIdentity {
         if *workload != self.workload || !self.has_workload_identity(mesh) {
             return false;
         }
-        mesh.level() < PROTECTION_LEVEL
-            || match mesh.instance(workload) {
-                Some(instance) => self.instance.matches(instance),
-                // Only its explicit upstreams remain, which the application needs while it drains.
-                None => self.dialect == Dialect::Envoy,
-            }
+        match mesh.instance(workload) {
+            Some(instance) => self.instance.matches(instance),
+            // Only its explicit upstreams remain, which the application needs while it drains.
+            None => self.dialect == Dialect::Envoy,
+        }
     }
 
     /// Returns whether the client is a proxy of a Gateway, and so may have its resources and keys.

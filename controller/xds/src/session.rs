@@ -58,7 +58,7 @@ impl<'a> ClientView<'a> {
         if self.client.dialect != Dialect::Envoy || !self.client.supports_access_log {
             return None;
         }
-        WorkloadTracing::new(self.mesh(), &self.client.workload).filter(|it| !it.is_extended)
+        WorkloadTracing::new(self.mesh(), &self.client.workload).filter(|it| !it.is_native_only)
     }
 
     fn get(&self, kind: TypeUrl, name: &Arc<str>) -> Option<TranslatedResource> {

@@ -30,7 +30,6 @@ pub use authz::revoked::revoked_peers;
 pub use authz::rules::{allow_policies, rule_number};
 pub(super) use route::filter::envoy_filters_in_use;
 pub use route::server_side::ranked_matches;
-pub use route::server_side::widened_route_policies;
 pub(crate) use upstream::locality::{is_node_local, relevant_location, workload_location};
 pub(super) use upstream::pods::PodTarget;
 pub use upstream::policy::CONNECT_TIMEOUT;
@@ -41,10 +40,6 @@ pub use workload::identity;
 pub use workload::mtls_at;
 pub use workload::protection::protection;
 pub(crate) use workload::trace::WorkloadTracing;
-
-/// The first feature level at which Envoy's rules cover every spelling of a request, and at which
-/// its listeners have the filters of all policies in advance. A changed listener closes streams.
-pub(crate) const STABLE_POLICIES_LEVEL: u32 = 3;
 
 /// Translates the named resource for a dialect. Returns `None` if the mesh has no such resource.
 ///

@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use xds_api::runtime::resolv_conf;
+
 use super::{Args, Backend, DnsMode, InterceptionMode, IptablesVariant};
 use crate::{
     error::InitError,
@@ -201,16 +203,9 @@ impl Args {
 /// do not need.
 fn name_servers(text: &str) -> Vec<IpAddr> {
     let mut servers = Vec::new();
-    for line in text.lines() {
-        let mut words = line.split_whitespace();
-        let address = (words.next() == Some("nameserver"))
-            .then(|| words.next())
-            .flatten();
-        let parsed = address
-            .and_then(|text| text.split('%').next())
-            .and_then(|text| text.parse::<IpAddr>().ok());
-        if let Some(ip) = parsed.filter(|ip| !servers.contains(ip)) {
-            servers.push(ip);
+    for server in resolv_conf::name_servers(text) {
+        if !servers.contains(&server.address) {
+            servers.push(server.address);
         }
     }
     servers

@@ -3,12 +3,9 @@
 
 use std::{
     env,
-    fs::{self, File, Permissions},
-    io::{self, Write},
-    os::{
-        fd::OwnedFd,
-        unix::fs::{OpenOptionsExt, PermissionsExt},
-    },
+    fs::{self, Permissions},
+    io,
+    os::{fd::OwnedFd, unix::fs::PermissionsExt},
     path::{Path, PathBuf},
     thread,
     time::{Duration, Instant},
@@ -18,6 +15,7 @@ use rustix::{
     fs::inotify::{self, CreateFlags, WatchFlags},
     io::{read, retry_on_intr},
 };
+use xds_api::runtime::atomic_file::StagedFile;
 
 use super::conflist::{self, PLUGIN};
 use crate::{apply::Outcome, args::Cni, error::InitError};
@@ -149,7 +147,7 @@ fn install(node: &Cni) -> io::Result<InstallStatus> {
     let (program, binary) = (bin.join(PLUGIN), fs::read(env::current_exe()?)?);
     if fs::read(&program).ok().as_ref() != Some(&binary) {
         let permissions = Permissions::from_mode(0o755);
-        fs::rename(write_temp(&program, &binary, permissions)?, &program)?;
+        write_temp(&program, &binary, permissions)?.persist(&program)?;
     }
     if is_list && list == text {
         let text = format!("{PLUGIN} is installed in {name}");
@@ -228,36 +226,19 @@ fn replace(network: &Path, expected: &str, list: &str) -> io::Result<bool> {
     let temp = write_temp(&path, list.as_bytes(), permissions)?;
     let is_unchanged = read_config(network)? == expected;
     if is_unchanged {
-        fs::rename(temp, path)?;
+        temp.persist(&path)?;
     } else {
-        fs::remove_file(temp)?;
+        temp.discard()?;
     }
     Ok(is_unchanged)
 }
 
 /// Writes and syncs a temporary file next to `path`. A lost configuration would break the network.
-fn write_temp(path: &Path, content: &[u8], permissions: Permissions) -> io::Result<PathBuf> {
-    let temp = path.with_added_extension(TEMP_EXTENSION);
-    let mut file = create_private(&temp)?;
-    file.write_all(content)?;
-    file.set_permissions(permissions)?;
-    file.sync_all()?;
+fn write_temp(path: &Path, content: &[u8], permissions: Permissions) -> io::Result<StagedFile> {
+    // Private at first, because some configurations contain a token.
+    let temp = StagedFile::write(path.with_added_extension(TEMP_EXTENSION), 0o600, content)?;
+    temp.set_permissions(permissions)?;
     Ok(temp)
-}
-
-/// Creates a file that only its owner can read, because some configurations contain a token.
-fn create_private(path: &Path) -> io::Result<File> {
-    // A leftover file may have wider permissions, or be open in another process.
-    if let Err(error) = fs::remove_file(path)
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        return Err(error);
-    }
-    File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)
 }
 
 #[cfg(test)]
@@ -355,11 +336,12 @@ mod tests {
         // A file left behind by a killed process.
         let left = network.with_added_extension(TEMP_EXTENSION);
         fs::write(&left, "").unwrap();
-        let reader = File::open(&left).unwrap();
+        let reader = fs::File::open(&left).unwrap();
         let temp = write_temp(&network, b"a token", Permissions::from_mode(0o640)).unwrap();
+        temp.persist(&network).unwrap();
         assert_eq!(io::read_to_string(reader).unwrap(), "");
-        assert_eq!(fs::read_to_string(&temp).unwrap(), "a token");
-        let mode = fs::metadata(&temp).unwrap().permissions().mode();
+        assert_eq!(fs::read_to_string(&network).unwrap(), "a token");
+        let mode = fs::metadata(&network).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o640);
     }
 

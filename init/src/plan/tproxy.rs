@@ -12,8 +12,7 @@ use super::{
 
 /// The comment of the rules that use TPROXY.
 pub const TPROXY_PURPOSE: &str = "tproxy";
-/// The only chain that 0.3.0 knows in the `mangle` table, and so removes after a rollback. Source
-/// preservation is never combined with TPROXY.
+/// Source preservation is never combined with TPROXY, so they share a chain in the `mangle` table.
 const TPROXY_CHAIN: &str = SOURCE_CHAIN;
 
 /// Plans the chains besides NAT.

@@ -55,7 +55,7 @@ fn lost_rules_are_restored_with_the_latest_options(backend: Backend) {
 }
 
 #[test]
-fn the_rules_follow_a_late_resolver_and_an_older_proxy() {
+fn the_rules_follow_a_late_resolver_and_a_proxy_without_tproxy() {
     let Some(mut net) = TestNetwork::new() else {
         return;
     };

@@ -143,7 +143,7 @@ mod tests {
         let controllers = start();
         announce(&controllers, &[first, second], first);
         check(&controllers, first, [&[second], &[]]).await;
-        // Clones share updates. An older controller reports no members.
+        // Clones share updates. A controller in a pod reports no members.
         announce(&controllers.clone(), &[second, third], second);
         announce(&controllers, &[], first);
         check(&controllers, second, [&[third], &[first]]).await;

@@ -242,7 +242,8 @@ pub fn stall_disk(file: PathBuf) -> impl FnOnce() -> bool {
         let in_time = resumed.recv_timeout(Duration::from_secs(10)).is_ok();
         let mut reader = std::fs::File::options();
         let _reader = reader.read(true).write(true).open(&file).unwrap();
-        std::fs::remove_file(&file).unwrap();
+        // The writer may have removed it as a leftover.
+        std::fs::remove_file(&file).ok();
         in_time
     });
     move || {

@@ -2,7 +2,6 @@
 //! together, and the resolved config can be printed.
 
 mod agent;
-mod fields;
 mod gateway;
 mod health;
 mod workloads;
@@ -20,7 +19,7 @@ mod workload;
 mod workload_api;
 
 pub use agent::{AgentConfig, AgentKind};
-pub use errors::{FieldError, InvalidConfig};
+pub use errors::InvalidConfig;
 pub use gateway::{GatewayConfig, KeyStorage};
 pub use health::{HealthCheck, HealthProbe};
 pub use listen::{BindAddress, ListenConfig};
@@ -30,13 +29,14 @@ pub use probes::{ContainerProbe, HttpGetAction, ProbeAction, ProbeKind, ProbeSch
 pub use proxy_rules::host_port::HostPort;
 pub use traffic::{ClientAddress, HttpLimits, TcpLimits};
 pub use users::UidSet;
-pub use values::{DnsLabel, DnsSubdomain, Egress, LogFormat, ProtocolSetting, Redirection};
+pub use values::{DnsLabel, DnsSubdomain, Egress, ProtocolSetting, Redirection};
 pub use workload::{PortConfig, WorkloadConfig};
 pub use workload_api::WorkloadApiConfig;
 pub use workloads::ProxyConfig;
 
-use fields::FieldReader;
 use ipnet::IpNet;
+use maille_process::config::FieldReader;
+use maille_process::logging::{FilterRules, LogError, LogFormat};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use std::net::{IpAddr, SocketAddr};
@@ -195,7 +195,7 @@ struct PerWorkload {
 }
 
 /// Parses and validates the top-level fields of a configuration file.
-fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
+fn read_config(mut fields: FieldReader) -> Option<ProxyConfig> {
     let multiple = has_multiple_workloads(&fields);
     let is_gateway = fields.has("gateway");
     let controllers = read_controllers(&mut fields);
@@ -311,7 +311,7 @@ fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
 }
 
 /// Returns whether the file uses `workloads`. It must have either that or `workload`.
-fn has_multiple_workloads(fields: &FieldReader<'_>) -> bool {
+fn has_multiple_workloads(fields: &FieldReader) -> bool {
     let multiple = fields.has("workloads");
     fields.at_most_one_of(&["workloads", "workload"]);
     if !multiple {
@@ -320,11 +320,7 @@ fn has_multiple_workloads(fields: &FieldReader<'_>) -> bool {
     multiple
 }
 
-fn read_workload(
-    fields: &mut FieldReader<'_>,
-    multiple: bool,
-    is_pod: bool,
-) -> Option<WorkloadConfig> {
+fn read_workload(fields: &mut FieldReader, multiple: bool, is_pod: bool) -> Option<WorkloadConfig> {
     let workload = fields.optional_mapping("workload").filter(|_| !multiple)?;
     let layout = if is_pod {
         workloads::WorkloadLayout::Pod
@@ -335,7 +331,7 @@ fn read_workload(
 }
 
 fn read_workload_api(
-    fields: &mut FieldReader<'_>,
+    fields: &mut FieldReader,
     multiple: bool,
     is_gateway: bool,
 ) -> Option<WorkloadApiConfig> {
@@ -348,7 +344,7 @@ fn read_workload_api(
     Some(config)
 }
 
-fn read_data_directory(fields: &mut FieldReader<'_>, is_gateway: bool) -> PathBuf {
+fn read_data_directory(fields: &mut FieldReader, is_gateway: bool) -> PathBuf {
     let default = if is_gateway {
         gateway::DATA_DIRECTORY
     } else {
@@ -365,23 +361,23 @@ fn default_drain_delay(is_gateway: bool, is_pod: bool) -> Duration {
     Duration::from_secs(u64::from(!is_pod))
 }
 
-fn read_log(fields: &mut FieldReader<'_>) -> String {
+fn read_log(fields: &mut FieldReader) -> String {
     let log = fields.string("log").unwrap_or_else(|| "info".to_owned());
-    match xds_api::log_filter::normalize(&log).map(tracing_subscriber::EnvFilter::try_new) {
-        Ok(Ok(_)) => {}
-        Ok(Err(error)) => fields.error("log", format!("{log:?}: {error}")),
+    match FilterRules::default().check(&log) {
+        Ok(_) => {}
+        Err(LogError::Level { source, .. }) => fields.error("log", format!("{log:?}: {source}")),
         Err(error) => fields.error("log", error.to_string()),
     }
     log
 }
 
-fn read_controllers(fields: &mut FieldReader<'_>) -> Vec<HostPort> {
+fn read_controllers(fields: &mut FieldReader) -> Vec<HostPort> {
     let controllers: Vec<HostPort> = fields.strings("controllers").unwrap_or_default();
     fields.limit_entries("controllers", controllers.len(), MAX_CONTROLLERS);
     controllers
 }
 
-fn read_join_token(fields: &mut FieldReader<'_>) -> Option<JoinTokenSource> {
+fn read_join_token(fields: &mut FieldReader) -> Option<JoinTokenSource> {
     let inline: Option<String> = fields.string("joinToken");
     let file: Option<PathBuf> = fields.string("joinTokenFile");
     if inline.is_some() && file.is_some() {
@@ -393,7 +389,7 @@ fn read_join_token(fields: &mut FieldReader<'_>) -> Option<JoinTokenSource> {
         .or(file.map(JoinTokenSource::File))
 }
 
-fn read_advertise(mut fields: FieldReader<'_>, listen: &ListenConfig) -> Advertise {
+fn read_advertise(mut fields: FieldReader, listen: &ListenConfig) -> Advertise {
     let mesh_port = fields.number("meshPort", workload::PORT);
     fields.finish();
     let bound = listen.mesh.first().map(|bind| bind.address.port());
@@ -422,14 +418,14 @@ impl FromStr for ResolverAddress {
     }
 }
 
-fn read_resolvers(fields: &mut FieldReader<'_>, name: &'static str) -> Vec<SocketAddr> {
+fn read_resolvers(fields: &mut FieldReader, name: &'static str) -> Vec<SocketAddr> {
     let resolvers: Vec<ResolverAddress> = fields.strings(name).unwrap_or_default();
     resolvers.into_iter().map(|resolver| resolver.0).collect()
 }
 
 /// Validates a workload against the other settings. `path` is the workload's field path.
 fn validate_workload(
-    fields: &FieldReader<'_>,
+    fields: &FieldReader,
     path: &str,
     workload: &WorkloadConfig,
     listen: &ListenConfig,

@@ -1,6 +1,5 @@
 //! Logs, metrics, traces and traffic statistics, which all derive from one record of each request.
 
-pub mod logging;
 pub mod metrics;
 pub mod trace;
 pub mod record;

@@ -67,9 +67,7 @@ impl Authenticator {
                 grant
                     .removed
                     .extend_from_slice(config.response_headers.names());
-                if config.checks_all_readings {
-                    request.remove_overrides(config);
-                }
+                request.remove_overrides(config);
             }
             if needs_check(check, request.client, request.head)
                 && let Err(rejection) = self.run(check, &mut request, &mut grant).await
@@ -122,11 +120,7 @@ impl Authenticator {
         request: &mut CheckedRequest<'_>,
         grant: &mut Grant,
     ) -> Result<(), Rejection> {
-        let readings = if config.checks_all_readings {
-            Reading::all(request)?
-        } else {
-            vec![Reading::literal(request)]
-        };
+        let readings = Reading::all(request)?;
         let body = request.buffer_body(config.max_body_bytes).await?;
         let deadline = Instant::now() + config.timeout;
         let mut agreed: Option<Grant> = None;
@@ -147,7 +141,7 @@ impl Authenticator {
             let response = response.map_err(|_| CheckError::Timeout)??;
             let mut own = grant.clone();
             if config.is_grpc {
-                grpc::decide(&response, config.checks_all_readings, &mut own)?;
+                grpc::decide(&response, &mut own)?;
             } else {
                 plain::decide(config, request, response, &mut own)?;
             }

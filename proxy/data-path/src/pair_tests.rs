@@ -17,7 +17,6 @@ mod mirrors;
 mod opaque;
 mod policy;
 mod retries;
-mod revisions;
 mod revocation;
 mod routes;
 mod multi_workload;

@@ -15,6 +15,7 @@ use std::fs::{self, File, Permissions, TryLockError};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
+use xds_api::runtime::atomic_file::StagedFile;
 
 /// The mount of the node's directory.
 pub(super) const STATE: &str = "/var/lib/maille-node";
@@ -37,9 +38,7 @@ pub(super) fn write(path: &Path, content: &[u8]) -> io::Result<()> {
     if fs::read(path).is_ok_and(|current| current == content) {
         return Ok(());
     }
-    let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
-    fs::write(&temporary, content)?;
-    fs::rename(temporary, path)
+    StagedFile::write(path.with_added_extension("new"), 0o644, content)?.persist(path)
 }
 
 pub(super) fn assignment_file() -> PathBuf {

@@ -25,8 +25,8 @@ mod supervisor;
 
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
-use proxy_core::config::{HostPort, LogFormat};
-use proxy_core::telemetry::logging;
+use maille_process::logging::{self, FilterRules, LogFormat};
+use proxy_core::config::HostPort;
 use std::path::Path;
 use std::time::Duration;
 
@@ -96,7 +96,7 @@ pub fn run(args: &NodeArgs) -> anyhow::Result<()> {
     } else {
         LogFormat::Text
     };
-    logging::start(&args.log, format).context("cannot set up logging")?;
+    logging::start(&args.log, format, FilterRules::default()).context("cannot set up logging")?;
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime
         .enable_all()

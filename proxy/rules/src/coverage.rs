@@ -28,7 +28,7 @@ pub struct GatewayRule<'a> {
     pub hostname: &'a str,
     /// The conditions.
     pub matches: &'a RouteMatch,
-    /// `None` for an HTTP rule without a policy, and below feature level 4.
+    /// `None` for an HTTP rule without a policy.
     pub scope: Option<&'a RuleScope>,
     /// Whether an Ingress has it. Its condition on the scheme then only serves a redirect.
     pub is_ingress_nginx: bool,

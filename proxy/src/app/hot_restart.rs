@@ -6,9 +6,9 @@ use super::sidecar::{self, StartedProxy};
 use super::workload::RunningWorkload;
 use anyhow::{Context, bail};
 use futures_util::future::join_all;
+use maille_process::logging::LogLevel;
 use proxy_core::config::{Config, ProxyConfig};
-use proxy_core::telemetry::logging::LogLevel;
-use proxy_core::util::handover::{Handover, Predecessor, StartupGuard, StartupReport, TakeOver};
+use proxy_core::util::handover::{Handover, Predecessor, StartupGuard, StartupReport};
 use proxy_core::util::net::{ServiceManager, TransparentSockets};
 use proxy_core::util::supervise::Readiness;
 use proxy_rules::snapshot::DestinationResolver;
@@ -27,8 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How a proxy on a host starts.
 #[derive(Debug)]
 pub struct HostStartup {
-    /// `None` unless it replaces a running proxy.
-    pub take_over: Option<TakeOver>,
+    /// Whether it replaces a running proxy.
+    pub take_over: bool,
     /// The command that waits for the takeover, if it runs in the background.
     pub report: Option<StartupReport>,
     /// Closes the inherited sockets if it cannot start.
@@ -48,8 +48,8 @@ pub(super) async fn serve(
         ProxyConfig::Multiple(parent, _) => parent.clone(),
     };
     // This blocks, but no task runs yet.
-    let connect = |it: TakeOver| it.connect(&directory, config.listen.admin);
-    let mut predecessor = startup.take_over.map(connect).transpose()?.flatten();
+    let connect = || Predecessor::connect(&directory, config.listen.admin);
+    let mut predecessor = startup.take_over.then(connect).transpose()?.flatten();
     let handover = Handover::inherit(predecessor.as_mut());
     handover.use_transparent(transparent);
     // A UDP socket in the store would keep a sidecar from moving its DNS port to another address.

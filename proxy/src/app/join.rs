@@ -144,7 +144,7 @@ impl TokenSource for FixedToken {
 impl TokenSource for FileToken {
     fn read(&self) -> Result<Option<JoinToken>, Box<dyn Error + Send + Sync>> {
         let Self(path) = self;
-        match std::fs::read_to_string(path) {
+        match xds_api::text::read(path) {
             Ok(text) => {
                 let with_path = |error: JoinTokenError| format!("{}: {error}", path.display());
                 Ok(Some(text.parse().map_err(with_path)?))
@@ -155,15 +155,15 @@ impl TokenSource for FileToken {
     }
 }
 
-fn read(path: &PathBuf) -> Result<Option<JoinToken>, JoinError> {
-    match std::fs::read_to_string(path) {
+fn read(path: &Path) -> Result<Option<JoinToken>, JoinError> {
+    match xds_api::text::read(path) {
         Ok(text) => Ok(Some(text.parse()?)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             tracing::info!(path = %path.display(), "no join token found; a stored certificate is required");
             Ok(None)
         }
         Err(source) => Err(JoinError::File {
-            path: path.clone(),
+            path: path.to_owned(),
             source,
         }),
     }

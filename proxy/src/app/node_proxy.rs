@@ -3,9 +3,9 @@
 
 use super::sidecar;
 use anyhow::Context;
+use maille_process::logging::LogLevel;
 use proxy_core::config::{Config, ProxyConfig};
-use proxy_core::telemetry::logging::LogLevel;
-use proxy_core::util::handover::{Handover, TakeOver};
+use proxy_core::util::handover::{Handover, Predecessor};
 use proxy_node::{FAILURE_PREFIX, READY_LINE};
 use proxy_rules::snapshot::DestinationResolver;
 use std::io;
@@ -27,7 +27,7 @@ pub(super) async fn serve(config: Config, log: LogLevel) -> anyhow::Result<()> {
 async fn take_over_and_run(config: Config, log: LogLevel) -> anyhow::Result<()> {
     let directory = config.data_directory.clone();
     // This blocks, but no task runs yet.
-    let mut predecessor = TakeOver { pid: None }.connect(&directory, config.listen.admin)?;
+    let mut predecessor = Predecessor::connect(&directory, config.listen.admin)?;
     let handover = Handover::inherit(predecessor.as_mut());
     let configs = ProxyConfig::Single(Box::new(config));
     let mut proxy = sidecar::start(configs, handover.clone(), log)?;

@@ -39,27 +39,25 @@ pub enum Registered {
 /// registration of its workload.
 pub fn wait_until_ready(address: SocketAddr, limit: Duration) -> Result<Registered, NotReady> {
     let started = Instant::now();
-    poll(address, "/ready", &["200"], limit).map_err(|reason| NotReady {
+    poll(address, "/ready", limit).map_err(|reason| NotReady {
         address,
         limit,
         reason,
     })?;
     let remaining = limit.saturating_sub(started.elapsed());
-    // A sidecar of the previous release has no such page.
-    let done = ["200", "404"];
     let limit = remaining.min(REGISTRATION_TIMEOUT);
-    match poll(address, "/registered", &done, limit) {
+    match poll(address, "/registered", limit) {
         Ok(()) => Ok(Registered::Yes),
         Err(_) => Ok(Registered::NotYet),
     }
 }
 
-/// Requests `path` until its status is one of `done`. The error is the last reason given.
-fn poll(address: SocketAddr, path: &str, done: &[&str], limit: Duration) -> Result<(), String> {
+/// Requests `path` until its status is 200. The error is the last reason given.
+fn poll(address: SocketAddr, path: &str, limit: Duration) -> Result<(), String> {
     let started = Instant::now();
     loop {
         let reason = match get(address, path) {
-            Ok((status, _)) if done.contains(&status.as_str()) => return Ok(()),
+            Ok((status, _)) if status == "200" => return Ok(()),
             Ok((_, body)) => body,
             Err(error) => format!("it does not respond: {error}"),
         };
@@ -93,7 +91,6 @@ mod tests {
 
     const OK: &str = "HTTP/1.1 200 OK\r\n\r\nready\n";
     const WAITING: &str = "HTTP/1.1 503 No\r\n\r\nwaiting for: a certificate\n";
-    const NOT_FOUND: &str = "HTTP/1.1 404 No\r\n\r\n";
     const TIMEOUT: Duration = Duration::from_secs(20);
 
     /// Runs `await` against a sidecar that expects exactly these requests.
@@ -132,12 +129,6 @@ mod tests {
             ("/registered", WAITING),
             ("/registered", OK),
         ];
-        assert_eq!(check(exchanges, TIMEOUT).unwrap(), Registered::Yes);
-    }
-
-    #[test]
-    fn a_sidecar_of_the_previous_release_only_has_to_be_ready() {
-        let exchanges = &[("/ready", OK), ("/registered", NOT_FOUND)];
         assert_eq!(check(exchanges, TIMEOUT).unwrap(), Registered::Yes);
     }
 

@@ -8,10 +8,10 @@ use super::resolver::{XdsHandle, XdsStatus};
 use super::state::XdsState;
 use super::stream::{IDLE_TIMEOUT, XdsConnection, XdsStreamError, open, recv, send, sleep_until};
 use super::workload::WorkloadInfo;
+use maille_process::logging::error_chain;
 use proxy_control::controllers::{CONNECT_TIMEOUT, Controllers, connect_within, urgent};
 use proxy_control::identity::{Credentials, Identity, Lockout, now};
 use proxy_core::config::HostPort;
-use proxy_core::telemetry::logging::describe;
 use proxy_core::util::handover::Handover;
 use proxy_core::util::log_throttle::LogThrottle;
 use proxy_core::util::supervise::Tasks;
@@ -273,7 +273,7 @@ impl ClientTask {
             false
         });
         self.xds.shared.subscriptions.set_connected(false);
-        let error = describe(&reason);
+        let error = error_chain(&reason);
         let denial = reason.is_denial().then_some(Lockout::Denied);
         self.lockout = denial.or(Lockout::from_error(&error)).or(self.lockout);
         let was_connected = self.xds.shared.status.borrow().controller.is_some();
@@ -343,8 +343,8 @@ impl ClientTask {
                 return XdsStreamError::Closed;
             }
         }
-        let (responses, can_multiplex) = match open(channel.clone(), outgoing).await {
-            Ok(opened) => opened,
+        let responses = match open(channel.clone(), outgoing).await {
+            Ok(responses) => responses,
             Err(reason) => return reason,
         };
         info!(%controller, "connected to controller");
@@ -353,7 +353,7 @@ impl ClientTask {
         self.xds.shared.connection.send_replace(Some(XdsConnection {
             controller: controller.clone(),
             credentials: Arc::clone(credentials),
-            channel: can_multiplex.then_some(channel),
+            channel: Some(channel),
         }));
         self.xds.shared.subscriptions.set_connected(true);
         self.response_deadline = None;

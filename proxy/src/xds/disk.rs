@@ -30,7 +30,7 @@ struct Record {
     index: u64,
     #[prost(message, repeated, tag = "5")]
     resources: Vec<Resource>,
-    /// Empty for a pod and a gateway, and before 0.4.0.
+    /// Empty for a pod and a gateway, and in files of releases before 0.4.0.
     #[prost(bytes = "vec", tag = "6")]
     workload_digest: Vec<u8>,
 }

@@ -2,9 +2,9 @@
 //! can read it.
 
 use bytes::Bytes;
+use maille_process::logging::error_chain;
 use prost::Message;
 use proxy_core::config::KeyStorage;
-use proxy_core::telemetry::logging::describe;
 use proxy_core::util::files::{self, FileFormat};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -35,7 +35,7 @@ impl StoredKeys {
             return EncodedKeys::new();
         }
         let body = files::read(&self.path, FORMAT).unwrap_or_else(|error| {
-            warn!(error = describe(&error), "cannot read the stored keys");
+            warn!(error = error_chain(&error), "cannot read the stored keys");
             None
         });
         let stored = body.and_then(|body| FetchKeysResponse::decode(&body[..]).ok());
@@ -54,7 +54,7 @@ impl StoredKeys {
             )
         };
         if let Err(error) = result {
-            let error = describe(&error);
+            let error = error_chain(&error);
             warn!(
                 error,
                 "cannot update the stored keys, so a restart may need a controller"

@@ -1,7 +1,7 @@
 //! Selects the connection for load reports, traffic statistics and rate limit shares.
 //!
 //! They use the xDS connection, whose flow control windows keep them from blocking configuration.
-//! They get their own if that controller is older, or does not serve them.
+//! They get their own if that controller lacks a quorum, or does not serve them.
 
 use super::lrs::{LoadReporter, LrsStream};
 use super::resolver::XdsHandle;
@@ -9,10 +9,10 @@ use super::shares::{LEASE_INTERVAL, ShareClient};
 use super::stream::{XdsConnection, XdsStreamError};
 use super::traffic::TrafficReporter;
 use super::workload::WorkloadInfo;
+use maille_process::logging::error_chain;
 use proxy_control::controllers::{Controllers, connect};
 use proxy_control::identity::{Credentials, Identity};
 use proxy_core::config::HostPort;
-use proxy_core::telemetry::logging::describe;
 use proxy_core::telemetry::metrics::Metrics;
 use proxy_core::telemetry::traffic::TrafficMonitor;
 use proxy_core::util::supervise::Tasks;
@@ -146,22 +146,16 @@ fn jitter(range: Duration) -> Duration {
     Backoff::jittered(range, range).next_delay()
 }
 
-/// Waits for an xDS connection that makes reports move. With older controllers, only a new
-/// certificate does. Returns `None` if the xDS client is gone.
+/// Waits for the next xDS connection. Returns `None` if the xDS client is gone.
 fn next_connection(
     connections: &mut watch::Receiver<Option<XdsConnection>>,
 ) -> impl Future<Output = Option<()>> {
-    let separate_chain = |connections: &mut watch::Receiver<Option<XdsConnection>>| {
-        let xds = connections.borrow_and_update().clone()?;
-        xds.channel.is_none().then(|| xds.credentials.chain.clone())
-    };
-    let before = separate_chain(connections);
+    connections.mark_unchanged();
     async move {
         loop {
             connections.changed().await.ok()?;
             // Open streams of reports continue until they can move to the next connection.
-            let is_open = connections.borrow().is_some();
-            if is_open && (before.is_none() || separate_chain(connections) != before) {
+            if connections.borrow().is_some() {
                 return Some(());
             }
         }
@@ -271,7 +265,7 @@ impl Reporter {
             let outcome = match self.lease_shares_during(connecting).await {
                 Ok(channel) => self.report_on(channel, &controller, &credentials).await,
                 Err(error) => {
-                    debug!(error = describe(&error), "cannot connect for reports");
+                    debug!(error = error_chain(&error), "cannot connect for reports");
                     continue;
                 }
             };
@@ -309,7 +303,7 @@ impl Reporter {
         let Err(error) = reporting.await else {
             return ReportOutcome::Interrupted;
         };
-        debug!(%controller, error = describe(&error), "reporting stream failed");
+        debug!(%controller, error = error_chain(&error), "reporting stream failed");
         match error {
             XdsStreamError::ReportsUnread(_) => ReportOutcome::Stalled,
             XdsStreamError::Shares(_) => ReportOutcome::NoShares,

@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use xds_api::envoy::service::discovery::v3::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
 use xds_api::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
-use xds_api::node::{MULTIPLEX_HEADER, NO_QUORUM_PREFIX};
+use xds_api::node::NO_QUORUM_PREFIX;
 
 /// The timeout for the connection to accept a request. Detects a controller that stops reading.
 pub(super) const SEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,7 +29,7 @@ const MAX_RESPONSE_SIZE: usize = 256 * 1024 * 1024;
 pub(super) struct XdsConnection {
     pub(super) controller: HostPort,
     pub(super) credentials: Arc<Credentials>,
-    /// The channel, if it may carry reports too.
+    /// The channel, which carries reports too. `None` if the stream was rejected.
     pub(super) channel: Option<Channel>,
 }
 
@@ -71,20 +71,17 @@ impl XdsStreamError {
     }
 }
 
-/// Opens the stream. Also returns whether its connection may carry reports.
+/// Opens the stream.
 pub(super) async fn open(
     channel: Channel,
     outgoing: mpsc::Receiver<DeltaDiscoveryRequest>,
-) -> Result<(Streaming<DeltaDiscoveryResponse>, bool), XdsStreamError> {
+) -> Result<Streaming<DeltaDiscoveryResponse>, XdsStreamError> {
     let mut client = AggregatedDiscoveryServiceClient::new(channel)
         .max_decoding_message_size(MAX_RESPONSE_SIZE)
         .max_encoding_message_size(MAX_RESPONSE_SIZE);
     let opening = client.delta_aggregated_resources(ReceiverStream::new(outgoing));
     match timeout(OPEN_TIMEOUT, opening).await {
-        Ok(Ok(response)) => {
-            let can_multiplex = response.metadata().contains_key(MULTIPLEX_HEADER);
-            Ok((response.into_inner(), can_multiplex))
-        }
+        Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(XdsStreamError::Status(status)),
         Err(_) => Err(XdsStreamError::Timeout(OPEN_TIMEOUT)),
     }

@@ -700,7 +700,8 @@ async fn a_stalled_disk_does_not_delay_updates() {
     // Unblock the writer, or the test would never finish.
     let mut reader = std::fs::File::options();
     reader.read(true).write(true).open(&obstacle).unwrap();
-    std::fs::remove_file(&obstacle).unwrap();
+    // The writer may have removed it as a leftover.
+    std::fs::remove_file(&obstacle).ok();
     assert!(update.is_ok(), "the updates waited for the disk");
 }
 
@@ -750,6 +751,30 @@ async fn a_corrupt_cached_config_is_ignored() {
     );
     let xds = start(settings, identity.unwrap(), publish, &tasks);
     assert!(xds.current().inbound.is_none());
+}
+
+#[tokio::test]
+async fn a_failed_precondition_is_logged_and_retried_with_the_config_intact() {
+    let log = LogCapture::new(Level::WARN);
+    let fixture = Fixture::new().await;
+    fixture.add_service();
+    let proxy = fixture.start();
+    proxy.warm_up().await;
+    let message = "the feature level is too old";
+    fixture
+        .server
+        .set_refusal(Some(tonic::Status::failed_precondition(message)));
+    let address = fixture.front.stop().await;
+    let tls = fixture.authority.controller();
+    let _front = tls_front_on(address, tls, fixture.server.address()).await;
+    let is_logged = || log.text().contains(message).then_some(());
+    eventually("the logged refusal", is_logged).await;
+    let snapshot = proxy.xds.current();
+    assert!(snapshot.inbound.is_some() && snapshot.listeners.contains_key(OUT));
+
+    fixture.server.set_refusal(None);
+    let controller = || proxy.xds.status().borrow().controller.clone();
+    eventually("a new stream", controller).await;
 }
 
 #[tokio::test]

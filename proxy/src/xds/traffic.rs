@@ -12,7 +12,6 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tonic::Code;
 use tonic::transport::Channel;
 use xds_api::envoy::config::core::v3::Node;
 use xds_api::maille::v1::traffic_reporting_client::TrafficReportingClient;
@@ -65,19 +64,14 @@ impl TrafficReporter {
         let opening = client.stream_traffic(ReceiverStream::new(outgoing));
         let mut configs = match timeout(OPEN_TIMEOUT, opening).await {
             Ok(Ok(response)) => response.into_inner(),
-            // A controller of the first release takes only load reports.
-            Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                stopping.cancelled().await;
-                return Ok(());
-            }
             Ok(Err(status)) => return Err(XdsStreamError::Status(status)),
             Err(_) => return Err(XdsStreamError::Timeout(OPEN_TIMEOUT)),
         };
         let mut taps = ActiveTaps::new(self.monitor.clone());
         let mut interval = INTERVAL_BOUNDS.1;
         let mut last_tap_report = Instant::now();
-        // Known from the first config, which the controller sends at once.
-        let mut table = None;
+        // The controller sends its first config at once.
+        let mut is_configured = false;
         // A controller discards the ejections of a stream that has closed.
         if self.has_ejections {
             self.early_report = Some(Duration::ZERO);
@@ -91,21 +85,18 @@ impl TrafficReporter {
                     interval = Duration::from_millis(config.interval_millis)
                         .clamp(INTERVAL_BOUNDS.0, INTERVAL_BOUNDS.1);
                     taps.replace(config.taps);
-                    if table.replace(config.table_id).is_none() {
-                        let resent = self.history.resend(config.table_id, Instant::now());
-                        report.resent = if config.table_id == 0 { Vec::new() } else { resent };
+                    if !is_configured {
+                        is_configured = true;
+                        report.resent = self.history.resend(config.table_id, Instant::now());
                     }
                     self.history.acknowledge(config.table_id, config.acknowledged);
                 }
                 () = self.monitor.next_ejection() => {
                     self.early_report.get_or_insert(EJECTION_INTERVAL);
                 }
-                () = sleep_until(self.last_report + length), if table.is_some() => {
+                () = sleep_until(self.last_report + length), if is_configured => {
                     let period = report.period.insert(self.period());
-                    // No query could tell whether a table without an id still has the period.
-                    if table != Some(0) {
-                        self.history.push(period, self.last_report);
-                    }
+                    self.history.push(period, self.last_report);
                 }
                 () = sleep_until(last_tap_report + TAP_INTERVAL), if !taps.is_empty() => {
                     last_tap_report = Instant::now();

@@ -47,51 +47,23 @@ pub enum Alpn {
     Opaque,
 }
 
-/// The revision of `maille/1` that two sidecars have negotiated by ALPN.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Revision {
-    /// `maille/1`, as implemented by the first release.
-    Original,
-    /// `maille/1.1`. The `transport` module lists the differences.
-    Current,
-}
-
-impl Revision {
-    const CURRENT_ALPN: &[u8] = b"maille/1.1";
-
-    /// Returns the revision of a connection between two sidecars.
-    pub fn negotiated(state: &CommonState) -> Self {
-        if state.alpn_protocol() == Some(Self::CURRENT_ALPN) {
-            Self::Current
-        } else {
-            Self::Original
-        }
-    }
-}
-
 impl Alpn {
     /// All protocols, in order of preference.
     const ALL: [Self; 4] = [Self::Native, Self::Http2, Self::Http1, Self::Opaque];
 
-    /// Returns the ALPN identifiers, in order of preference.
-    fn ids(self) -> &'static [&'static [u8]] {
+    /// Returns the ALPN identifier.
+    fn id(self) -> &'static [u8] {
         match self {
-            Self::Native => &[Revision::CURRENT_ALPN, b"maille/1"],
-            Self::Http2 => &[b"h2"],
-            Self::Http1 => &[b"http/1.1"],
-            Self::Opaque => &[b"maille-tcp"],
+            Self::Native => b"maille/1.1",
+            Self::Http2 => b"h2",
+            Self::Http1 => b"http/1.1",
+            Self::Opaque => b"maille-tcp",
         }
-    }
-
-    fn offer(self) -> impl Iterator<Item = Vec<u8>> {
-        self.ids().iter().map(|name| name.to_vec())
     }
 
     fn negotiated(state: &CommonState) -> Option<Self> {
         let protocol = state.alpn_protocol()?;
-        Self::ALL
-            .into_iter()
-            .find(|alpn| alpn.ids().contains(&protocol))
+        Self::ALL.into_iter().find(|alpn| alpn.id() == protocol)
     }
 }
 
@@ -177,7 +149,7 @@ impl TlsContext {
             .map_err(TlsError::Certificate)?
             .with_client_cert_verifier(Arc::new(verifier))
             .with_cert_resolver(certificate.clone());
-        server.alpn_protocols = Alpn::ALL.into_iter().flat_map(Alpn::offer).collect();
+        server.alpn_protocols = Alpn::ALL.map(|alpn| alpn.id().to_vec()).into();
         server.ticketer = ticketer()?;
         Ok(Self {
             identity,
@@ -229,7 +201,7 @@ impl TlsContext {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_client_cert_resolver(self.certificate.clone());
-        client.alpn_protocols = alpn.offer().collect();
+        client.alpn_protocols = vec![alpn.id().to_vec()];
         client.resumption = Resumption::in_memory_sessions(SESSION_CACHE_SIZE);
         Ok(Arc::new(client))
     }

@@ -6,12 +6,9 @@
 //! method is in `maille-method` unless it is GET, and a 101 returns as 200 with `maille-upgrade`.
 //! [`UNPROCESSED`] is an additional error code.
 //!
-//! If both sidecars negotiate `maille/1.1` ([`crate::tls::Revision`]), then also:
-//!
-//! - Heads and trailers carry the fields of [`crate::h1_syntax::Verbatim`].
-//! - [`LENGTH`] and [`CLIENT`] may appear.
-//! - A head may exceed 80 KiB and 512 fields.
-//! - A PING stands for a keepalive ping of the client application.
+//! Heads and trailers carry the fields of [`crate::h1_syntax::Verbatim`], and heads may carry
+//! [`LENGTH`] and [`CLIENT`]. A PING stands for a keepalive ping of the client application. The
+//! profile's ALPN identifier is `maille/1.1`.
 
 mod addresses;
 mod frames;
@@ -141,9 +138,4 @@ fn max_header_list_size(limits: &HttpLimits, is_sidecar: bool) -> u32 {
     } else {
         2 * limits.max_header_bytes + fields
     }
-}
-
-/// Returns whether a sidecar of the first release accepts a header list with this much content.
-pub(crate) fn fits_original_revision(content: usize, fields: usize) -> bool {
-    content + fields * FIELD_OVERHEAD <= 80 * 1024
 }

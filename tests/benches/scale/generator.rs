@@ -18,9 +18,6 @@ use tokio::process::{Child, ChildStdout, Command};
 pub(crate) async fn run(plan: &str) -> anyhow::Result<()> {
     let (topology, controllers): (Topology, Vec<SocketAddr>) = serde_json::from_str(plan)?;
     let mut fleet = SimulatedFleet::new(topology, &controllers);
-    if let Ok(level) = std::env::var("PROXY_LEVEL") {
-        fleet.level = level.parse().context("PROXY_LEVEL must be a number")?;
-    }
     let stdin = std::io::stdin().as_fd().try_clone_to_owned()?;
     let mut lines = BufReader::new(pipe::Receiver::from_owned_fd(stdin)?).lines();
     while let Some(line) = lines.next_line().await? {

@@ -6,8 +6,7 @@
 //! commas. `CHURN_SECONDS` sets the length of the steady phase. `BASELINE` adds a run of each size
 //! with other controllers: a directory of binaries, or `released` for the unoptimized build of the
 //! last release that the tests use. That run has no routes and policies, nor has any with
-//! `POLICIES=0`. `PROXY_LEVEL=4` simulates the sidecars of 0.4.0, and `CHURN_RATE` sets the pods
-//! that are replaced each second.
+//! `POLICIES=0`. `CHURN_RATE` sets the pods that are replaced each second.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 mod generator;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rustls::ClientConfig;
@@ -11,15 +10,14 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::edit::{Edit, Objects, key};
-use crate::binaries::{Binaries, Release, repository};
+use crate::binaries::repository;
 use crate::gateway::TestAuthority;
 use crate::issuer::inline_issuer_and_token;
 use crate::mesh::{NAMESPACE, object};
-use crate::{ports, process};
+use crate::ports;
 
 /// The files of the areas.
 const AREAS: [&str; 2] = ["services.yaml", "gateways.yaml"];
-const VERSION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Where the mesh runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,8 +82,6 @@ struct Target {
     /// The fields that each of its policies has.
     spec: BTreeMap<String, Value>,
     policies: Vec<String>,
-    /// Further fields and policies, which release 0.3.0 does not support.
-    level4: Option<Box<Target>>,
 }
 
 /// Everything that a run needs, with its ports and keys chosen.
@@ -105,7 +101,7 @@ pub(super) struct Scenario {
 
 impl Scenario {
     /// Reads the files. Targets get only the policies that `selected` names.
-    pub(super) async fn load(environment: Environment, selected: &[&str]) -> anyhow::Result<Self> {
+    pub(super) fn load(environment: Environment, selected: &[&str]) -> anyhow::Result<Self> {
         let authority = TestAuthority::new("public root")?;
         let certificate = authority.issue("*.shop.test")?;
         let (issuer, token) = inline_issuer_and_token()?;
@@ -118,7 +114,7 @@ impl Scenario {
             ]),
         };
         let mut mesh: MeshFile = reader.read("mesh.yaml")?;
-        let policies = mesh.attach_policies(selected, has_level_4().await?)?;
+        let policies = mesh.attach_policies(selected)?;
         let (mut areas, mut objects) = (Vec::new(), Objects::new());
         for file in AREAS {
             let mut area: Area = reader.read(file)?;
@@ -170,13 +166,9 @@ impl Workload {
 
 impl MeshFile {
     /// Builds the policies of all targets, and lists them in the clients.
-    fn attach_policies(&mut self, selected: &[&str], has_level_4: bool) -> anyhow::Result<Objects> {
+    fn attach_policies(&mut self, selected: &[&str]) -> anyhow::Result<Objects> {
         let mut objects = Objects::new();
         for (target_name, target) in &mut self.targets {
-            if let Some(newer) = target.level4.take().filter(|_| has_level_4) {
-                target.spec.extend(newer.spec);
-                target.policies.extend(newer.policies);
-            }
             target.policies.retain(|it| selected.contains(&it.as_str()));
             for name in &target.policies {
                 let template = self.policies.get(name).context("unknown policy")?;
@@ -197,11 +189,6 @@ impl MeshFile {
         }
         Ok(objects)
     }
-}
-
-async fn has_level_4() -> anyhow::Result<bool> {
-    let output = process::run(&Binaries::get().cli(), &["--version"], VERSION_TIMEOUT).await?;
-    Ok(!output.stdout.contains(Release::V0_3_0.version))
 }
 
 /// A reader that resolves the conventions which `mesh.yaml` describes.

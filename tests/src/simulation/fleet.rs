@@ -15,8 +15,6 @@ use super::topology::{SimulatedPod, Topology};
 /// Running sidecars. Dropping this closes their connections.
 #[derive(Debug)]
 pub struct SimulatedFleet {
-    /// The feature level of the sidecars that start from now on.
-    pub level: u32,
     topology: Topology,
     controllers: Arc<[SocketAddr]>,
     observations: Arc<Mutex<Observations>>,
@@ -28,7 +26,6 @@ impl SimulatedFleet {
     /// Creates a fleet without sidecars, for controllers with these xDS addresses.
     pub fn new(topology: Topology, controllers: &[SocketAddr]) -> Self {
         Self {
-            level: xds_api::node::LEVEL,
             topology,
             controllers: controllers.into(),
             observations: Arc::default(),
@@ -40,7 +37,6 @@ impl SimulatedFleet {
     pub fn start(&mut self, pod: SimulatedPod) {
         let proxy = Arc::new(SimulatedProxy {
             pod,
-            level: self.level,
             dependencies: self.topology.dependencies(pod),
             dialer: Dialer {
                 controllers: Arc::clone(&self.controllers),

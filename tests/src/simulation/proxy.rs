@@ -20,13 +20,12 @@ use xds_api::backoff::Backoff;
 use xds_api::delta::{Client, Received};
 use xds_api::envoy::config::core::v3::Node;
 use xds_api::maille::v1::{CertifyRequest, CertifyResponse};
-use xds_api::node::{MULTIPLEX_HEADER, NATIVE_AGENT, NodeInfo, URGENT_ALPN};
+use xds_api::node::{LEVEL, MULTIPLEX_HEADER, NATIVE_AGENT, NodeInfo, URGENT_ALPN};
 use xds_api::type_url::TypeUrl;
 
 use super::dial::{CONNECT_TIMEOUT, ControllerConnection, Dialer, OPEN_TIMEOUT};
 use super::reports::{ReportHistory, ReportStreams};
 use super::topology::{SimulatedPod, SimulatedService, creation_times, unix_millis};
-use crate::binaries::Release;
 use crate::cluster::TRUST_DOMAIN;
 use crate::identity::{self, TestIdentity};
 use crate::xds_stream::DELTA_ADS_PATH;
@@ -76,8 +75,6 @@ pub struct Observations {
 #[derive(Debug)]
 pub(super) struct SimulatedProxy {
     pub(super) pod: SimulatedPod,
-    /// The feature level of its release.
-    pub(super) level: u32,
     pub(super) dependencies: Vec<SimulatedService>,
     pub(super) dialer: Dialer,
     pub(super) observations: Arc<Mutex<Observations>>,
@@ -184,9 +181,7 @@ impl SimulatedProxy {
 
     fn urgent(&self, tls: &Arc<ClientConfig>) -> Arc<ClientConfig> {
         let mut tls = ClientConfig::clone(tls);
-        if self.level > Release::V0_4_0.level {
-            tls.alpn_protocols.push(URGENT_ALPN.to_vec());
-        }
+        tls.alpn_protocols.push(URGENT_ALPN.to_vec());
         Arc::new(tls)
     }
 
@@ -196,7 +191,7 @@ impl SimulatedProxy {
             workload: self.pod.name(),
             service_account: self.pod.service().name(),
             agent: NATIVE_AGENT.to_owned(),
-            level: Some(self.level),
+            level: Some(LEVEL),
             ..NodeInfo::default()
         };
         claim.to_node()
@@ -234,7 +229,7 @@ impl SimulatedProxy {
         call.send(&CertifyRequest {
             csr: csr.der().to_vec().into(),
             service_account_token: format!("{namespace}:{account}/{}", self.pod.name()),
-            level: self.level,
+            level: LEVEL,
             ..CertifyRequest::default()
         })?;
         call.close()?;

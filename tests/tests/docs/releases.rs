@@ -1,4 +1,4 @@
-//! Pages describe the current release. History stays in the changelog and the upgrade pages.
+//! Pages describe the current release. History stays in the changelog and the upgrade guide.
 
 use anyhow::ensure;
 use maille_tests::binaries::repository;
@@ -6,11 +6,9 @@ use maille_tests::binaries::repository;
 use crate::page::Page;
 
 /// The pages that may name old releases and numbered feature levels.
-const HISTORY_PAGES: [&str; 7] = [
+const HISTORY_PAGES: [&str; 5] = [
     "CHANGELOG.md",
     "docs/guides/upgrade.md",
-    "docs/reference/feature-levels.md",
-    "docs/reference/upgrade-notes.md",
     // Contributors maintain the compatibility with old releases.
     "CONTRIBUTING.md",
     // A figure names the build that it measured.
@@ -47,7 +45,7 @@ fn only_the_upgrade_pages_name_old_releases_and_feature_levels() -> anyhow::Resu
     }
     ensure!(
         mentions.is_empty(),
-        "update these versions, or move the text to docs/reference/upgrade-notes.md: {mentions:#?}"
+        "update these versions, or move the text to docs/guides/upgrade.md: {mentions:#?}"
     );
     Ok(())
 }
@@ -74,7 +72,7 @@ fn each_release_starts_with_its_upgrade_notes_and_is_short() -> anyhow::Result<(
         let words = notes.split_whitespace().count();
         ensure!(
             words <= MAX_WORDS_PER_RELEASE,
-            "{release} has {words} words; move details to docs/reference/upgrade-notes.md"
+            "{release} has {words} words; move details to the pages under docs"
         );
     }
     Ok(())

@@ -14,17 +14,9 @@ use maille_tests::tier;
 use tokio::task::{self, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use crate::application::{Client, Pipe, Protocol, Stream};
+use crate::application::{Client, Pipe, Stream};
 use crate::testbed::{Entry, Setup, direct_client, test_entries};
-pub(crate) use plan::MixLimits;
 use plan::{Pace, StreamPlan, TransferPlan};
-
-const LIMITS: MixLimits = MixLimits {
-    protocols: &Protocol::ALL,
-    streams: 1_000,
-    max_stalled: 1_000,
-    min_message: 1,
-};
 
 test_entries!(streams_that_complete_directly_complete_meshed, check());
 
@@ -34,7 +26,7 @@ async fn check(entry: Entry) -> anyhow::Result<()> {
     for round in 0..tier::short_or_full(1, 20) {
         let seed = first.wrapping_add(round);
         for (way, client) in [("direct", &direct), ("meshed", &testbed.client)] {
-            run(client, seed, LIMITS)
+            run(client, seed)
                 .await
                 .with_context(|| format!("FLOW_SEED={seed}, {way}"))?;
         }
@@ -43,10 +35,10 @@ async fn check(entry: Entry) -> anyhow::Result<()> {
 }
 
 /// Runs one mix. Fails unless every stream delivers exactly its bytes.
-pub(crate) async fn run(client: &Client, seed: u64, limits: MixLimits) -> anyhow::Result<()> {
+pub(crate) async fn run(client: &Client, seed: u64) -> anyhow::Result<()> {
     let (stall, mut stalled) = (CancellationToken::new(), RunningStreams::default());
     let started = Instant::now();
-    for (number, wave) in plan::generate(seed, limits).into_iter().enumerate() {
+    for (number, wave) in plan::generate(seed).into_iter().enumerate() {
         let open =
             |plan: &StreamPlan| client.open(plan.protocol, [plan.upload.size, plan.download.size]);
         let streams = try_join_all(wave.iter().map(open)).await?;

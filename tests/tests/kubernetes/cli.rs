@@ -119,9 +119,17 @@ async fn helm_and_the_cli_render_the_same_objects() -> anyhow::Result<()> {
         json!({"hostNetwork": true, "openshift": true, "storage": {"existingClaim": "x"}, "networkPolicy": {"enabled": true}, "node": {"enabled": true}, "podMonitor": {"enabled": true, "interval": "5s", "labels": {"a": "1"}}}),
         json!({"prometheusRule": {"enabled": true, "linkerdMetrics": true, "labels": {"a": "1"}}, "grafanaDashboards": {"enabled": true, "annotations": {"grafana_folder": "Maille"}}}),
         json!({"injector": {"enabled": false}, "cni": {"enabled": true}, "hosts": {"service": "LoadBalancer", "sourceRanges": ["10.0.0.0/8"], "annotations": {"internal": "true"}}}),
-        json!({"openshift": true, "configuration": {"leafLifetime": "12h"}, "image": {"pullSecrets": ["one", "two"]}, "podLabels": {"on": "off"}, "podAnnotations": {"text": "a: \"b\"\nc"}, "people": {"groups": ["shop", "oidc:bank"]}}),
+        json!({"openshift": true, "configuration": {"leafLifetime": "12h"}, "image": {"pullSecrets": ["one", "two"]}, "podLabels": {"on": "off"}, "podAnnotations": {"text": "a: \"b\"\nc"}, "users": {"groups": ["shop", "oidc:bank"]}, "people": {"groups": []}}),
     ] {
         compare("maille", &["install", "--no-crds"], values(overrides)).await?;
+    }
+    let people = values(json!({"people": {"groups": ["shop"]}}));
+    for rendered in [
+        render_with_helm("maille", &people).await,
+        render_with_cli(&["install", "--no-crds"], &people).await,
+    ] {
+        let error = rendered.err().context("`people.groups` is accepted")?;
+        ensure!(format!("{error:#}").contains("users.groups"), "{error:#}");
     }
     compare("maille-crds", &["install", "--crds"], json!({})).await?;
     let daemon = json!({"drainSeconds": 60, "log": {"format": "json"}});

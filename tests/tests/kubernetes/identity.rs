@@ -87,6 +87,7 @@ async fn certify_as(
     // The controller must ignore DNS names in the CSR.
     let csr = identity::csr_with_sans(&identity_of(account), OTHER_HOST)?;
     let request = CertifyRequest {
+        level: xds_api::node::LEVEL,
         csr: csr.into(),
         service_account_token: token.to_owned(),
         workload: workload.to_owned(),

@@ -125,7 +125,9 @@ fn images_carry_the_licenses_of_all_that_they_link_and_copy() {
         check_copyright(&root.join(format!("usr/share/doc/{name}/copyright")));
     }
     check_debian_licenses(&directory.path().join("maille-init"));
-    check_debian_package(&directory.path().join("maille-proxy"), "ca-certificates");
+    for image in ["maille-controller", "maille-proxy"] {
+        check_debian_package(&directory.path().join(image), "ca-certificates");
+    }
 }
 
 #[test]

@@ -1,7 +1,6 @@
-//! Compatibility with every release: what it stored still opens, and nothing of its public surface
-//! is gone. The recordings are in `tests/fixtures/releases`.
+//! Compatibility with every release: what it stored still opens, and nothing of the last one's
+//! public surface is gone. The recordings are in `tests/fixtures/releases`.
 
-mod library;
 mod stored_state;
 mod surface;
 
@@ -23,4 +22,13 @@ fn every_recording_is_guarded() -> anyhow::Result<()> {
         "`Release::ALL` must list exactly {recorded:?}"
     );
     Ok(())
+}
+
+#[test]
+fn the_last_release_is_the_oldest_that_is_served() {
+    assert_eq!(Release::LAST.level, xds_api::node::OLDEST_SERVED_LEVEL);
+    assert_eq!(
+        Release::LAST.version,
+        xds_api::node::oldest_served_release()
+    );
 }

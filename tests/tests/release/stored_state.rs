@@ -16,7 +16,7 @@ use maille_tests::process::{self, Process};
 use maille_tests::wait;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use xds_api::node::LEVEL;
+use xds_api::node::{LEVEL, OLDEST_SERVED_LEVEL};
 
 const CONTROLLERS: [&str; 3] = ["c1", "c2", "c3"];
 /// For a start, an election, or a command.
@@ -93,9 +93,11 @@ impl Recording {
 
     /// Checks that a controller has everything that was recorded, can issue, and accepts writes.
     async fn verify(&self, controller: &str) -> anyhow::Result<()> {
-        wait::until_slow("the root key is unsealed", TIMEOUT, async || {
+        wait::until_slow("the mesh is served", TIMEOUT, async || {
             let status = self.json(controller, "status").await?;
             ensure!(status[0]["sealed"] == false, "{status}");
+            let level = status[0]["featureLevel"].as_u64();
+            ensure!(level >= Some(OLDEST_SERVED_LEVEL.into()), "{status}");
             Ok(())
         })
         .await?;
@@ -171,8 +173,12 @@ async fn each_controller_alone_has_the_recorded_mesh(release: Release) -> anyhow
     let recorded = &recording.expected_json("status.json")?[0];
     ensure!(recorded["meshHash"].is_string(), "{recorded}");
     ensure!(recorded["featureLevel"] == release.level, "{recorded}");
-    // At one feature level, every release translates the mesh into the same bytes.
-    let hashes = |status: &Value| json!([status["meshHash"], status["resourceHashes"]]);
+    // At one feature level, every release that serves it translates the mesh into the same bytes.
+    let is_served = release.level >= OLDEST_SERVED_LEVEL;
+    let hashes = |status: &Value| {
+        let resources = is_served.then_some(&status["resourceHashes"]);
+        json!([status["featureLevel"], status["meshHash"], resources])
+    };
     for name in CONTROLLERS {
         let process = recording.start(name)?;
         wait::until_slow("the log is replayed", TIMEOUT, async || {
@@ -196,9 +202,10 @@ async fn the_cluster_resumes(release: Release) -> anyhow::Result<()> {
     }
     recording.verify_keys(CONTROLLERS[0]).await?;
     recording.verify_peering(CONTROLLERS[0]).await?;
-    // Only the operator, a newer object or seven days raise the level.
+    // Only the operator, a newer object or seven days raise a level that is served.
     let status = recording.json(CONTROLLERS[0], "status").await?;
-    ensure!(status[0]["featureLevel"] == release.level, "{status}");
+    let level = release.level.max(OLDEST_SERVED_LEVEL);
+    ensure!(status[0]["featureLevel"] == level, "{status}");
     recording.cli(CONTROLLERS[1], "upgrade finalize").await?;
     let status = recording.json(CONTROLLERS[1], "status").await?;
     ensure!(status[0]["featureLevel"] == LEVEL, "{status}");

@@ -1,8 +1,8 @@
-//! Nothing is removed from the public surface of a release.
+//! Nothing is removed from the public surface of the last release, except as the changelog says.
 //!
 //! Each test describes one part of today's surface as a set of lines, which must include the lines
-//! in `surface` of every release's recording. Additions pass. `RECORD_SURFACE=VERSION` overwrites
-//! the recording of that release, which is right only at its commit.
+//! in `surface` of that release's recording. Additions pass. `RECORD_SURFACE=1` overwrites the
+//! recording, which is right only at its commit.
 
 mod commands;
 mod configuration;
@@ -19,34 +19,23 @@ use serde_json::Value;
 
 type Lines = BTreeSet<String>;
 
+/// The starts of the recorded lines that are gone on purpose. Each has an upgrade step in the
+/// changelog. Empty this list after a release.
+const REMOVED: &[&str] = &["maille_controller_kubernetes_doubted "];
+
 fn check(part: &str, current: &Lines) -> anyhow::Result<()> {
-    let mut releases = Release::ALL.into_iter();
-    releases.try_for_each(|release| check_release(release, part, current))
-}
-
-/// Returns whether `RECORD_SURFACE` names this release. Fails if it names none.
-fn is_being_recorded(release: Release) -> anyhow::Result<bool> {
-    let Some(named) = std::env::var_os("RECORD_SURFACE") else {
-        return Ok(false);
-    };
-    let versions = Release::ALL.map(|release| release.version);
-    ensure!(
-        versions.iter().any(|version| named == *version),
-        "RECORD_SURFACE must be one of {versions:?}"
-    );
-    Ok(named == release.version)
-}
-
-fn check_release(release: Release, part: &str, current: &Lines) -> anyhow::Result<()> {
+    let release = Release::LAST;
     let file = release.recording(&format!("surface/{part}.txt"));
-    if is_being_recorded(release)? {
+    if std::env::var_os("RECORD_SURFACE").is_some() {
         std::fs::create_dir_all(release.recording("surface"))?;
         let text: String = current.iter().map(|line| format!("{line}\n")).collect();
         std::fs::write(&file, text)?;
     }
     let recorded = std::fs::read_to_string(&file)?;
     ensure!(!recorded.is_empty(), "nothing is recorded for {part}");
-    let is_gone = |line: &&str| !current.contains(*line);
+    let is_gone = |line: &&str| {
+        !current.contains(*line) && !REMOVED.iter().any(|start| line.starts_with(start))
+    };
     let gone: Vec<&str> = recorded.lines().filter(is_gone).collect();
     ensure!(
         gone.is_empty(),

@@ -7,7 +7,15 @@ use maille_tests::binaries::repository;
 use serde::Deserialize;
 
 /// The crates that other programs may link. They have no IO.
-const SHARED: [&str; 3] = ["xds-api", "controller/model", "proxy/rules"];
+const SHARED: [&str; 5] = [
+    "xds-api",
+    "controller/resources",
+    "controller/model",
+    "controller/ingress",
+    "proxy/rules",
+];
+/// The scaffolding of the controller and the proxy. It has IO, so no shared crate may link it.
+const PROCESS: &str = "xds-api/process";
 
 #[derive(Deserialize)]
 struct Metadata {
@@ -83,7 +91,7 @@ fn each_large_library_has_its_own_crate() {
 }
 
 #[test]
-fn programs_share_only_the_crates_without_io() {
+fn programs_share_only_process_and_the_crates_without_io() {
     let program = |folder: &str| folder.split('/').next().map(str::to_owned);
     for package in product() {
         let user = package.folder();
@@ -91,8 +99,9 @@ fn programs_share_only_the_crates_without_io() {
             .linked()
             .filter_map(|it| it.path.as_deref().map(relative))
         {
-            let is_own = program(&user) == program(&used) && !SHARED.contains(&&*user);
-            assert!(is_own || SHARED.contains(&&*used), "{user} links {used}");
+            let is_own = program(&user) == program(&used) || used == PROCESS;
+            let is_allowed = SHARED.contains(&&*used) || (is_own && !SHARED.contains(&&*user));
+            assert!(is_allowed, "{user} links {used}");
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use maille_tests::binaries::{Binaries, GrpcLibrary, Release};
+use maille_tests::binaries::{Binaries, GrpcLibrary};
 use maille_tests::cluster::Cluster;
 use maille_tests::fleet::Fleet;
 use maille_tests::grpc_apps::{XdsWatcher, target};
@@ -15,7 +15,10 @@ use maille_tests::wait;
 use serde_json::{Value, json};
 use xds_api::type_url::TypeUrl;
 
-use crate::{check_rollback_is_refused, finalize, released_cluster, replace, replace_all};
+use crate::{
+    RAISES_LEVEL, RELEASE, check_rollback_is_refused, finalize, released_cluster, replace,
+    replace_all,
+};
 
 /// For a push and its acknowledgement.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -24,32 +27,13 @@ const LISTENER: &str = "out/app.shop:80";
 const VERSION_PREFIX: &str = "version-";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn upgrading_the_controllers_from_0_1_0_sends_no_configuration() -> anyhow::Result<()> {
-    upgrade_controllers(Release::V0_1_0).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn upgrading_the_controllers_from_0_2_0_sends_no_configuration() -> anyhow::Result<()> {
-    upgrade_controllers(Release::V0_2_0).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn upgrading_the_controllers_from_0_3_0_sends_no_configuration() -> anyhow::Result<()> {
-    upgrade_controllers(Release::V0_3_0).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn upgrading_the_controllers_from_0_4_0_sends_no_configuration() -> anyhow::Result<()> {
-    upgrade_controllers(Release::V0_4_0).await
-}
-
-async fn upgrade_controllers(release: Release) -> anyhow::Result<()> {
-    let mut cluster = released_cluster(release).await?;
+async fn upgrading_the_controllers_sends_no_configuration() -> anyhow::Result<()> {
+    let mut cluster = released_cluster(RELEASE).await?;
     let app = service("app", "app", "http").to_string();
     cluster.apply(&[app, versioned(1)].join("\n---\n")).await?;
     let controllers = (0..3).cycle().take(47);
     let fleet = Fleet::start_with_level(
-        release.level,
+        RELEASE.level,
         &cluster,
         NAMESPACE,
         controllers,
@@ -89,7 +73,7 @@ async fn upgrade_controllers(release: Release) -> anyhow::Result<()> {
     cluster.kill(leader).await?;
     cluster.start(leader)?;
     cluster.ready().await?;
-    replace(&mut cluster, leader, &Binaries::released(release)).await?;
+    replace(&mut cluster, leader, &Binaries::released(RELEASE)).await?;
     replace_all(&mut cluster, Binaries::get()).await?;
     let clients = fleet.count() + sidecars.len() + apps.len();
     let proxies = wait_for_clients(&cluster, clients).await?;
@@ -118,7 +102,8 @@ async fn upgrade_controllers(release: Release) -> anyhow::Result<()> {
     // `maille proxies` names the clients that read only an earlier level than the mesh has.
     for stream in wait_for_clients(&cluster, clients).await? {
         if stream["node"] == fleet.node(0) {
-            ensure!(stream["olderLevel"] == release.level, "{stream}");
+            let is_older = stream["olderLevel"] == RELEASE.level;
+            ensure!(is_older == RAISES_LEVEL, "{stream}");
         }
     }
     for app in &mut apps {
@@ -133,7 +118,10 @@ async fn upgrade_controllers(release: Release) -> anyhow::Result<()> {
         )
         .await?;
     }
-    check_rollback_is_refused(&mut cluster, release).await
+    if RAISES_LEVEL {
+        check_rollback_is_refused(&mut cluster).await?;
+    }
+    Ok(())
 }
 
 /// A route that carries a version number.

@@ -3,18 +3,19 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use maille_tests::binaries::{Binaries, Release};
+use maille_tests::binaries::Binaries;
 use maille_tests::check::Checker;
 use maille_tests::cluster::{Cluster, Controller};
-use maille_tests::gateway::{GATEWAY, gateway_spec, http_route, listener, parent, prefix_rule};
 use maille_tests::kubernetes::{Crds, Kubernetes};
-use maille_tests::mesh::{NAMESPACE, object, service};
+use maille_tests::mesh::{NAMESPACE, service};
 use maille_tests::process::ProcessOutput;
 use maille_tests::wait;
 use serde_json::{Value, json};
 use xds_api::node::{HOLD_LABEL, LEVEL};
 
-use crate::{finalize, released_cluster, replace, replace_all, wait_for_level};
+use crate::{
+    RAISES_LEVEL, RELEASE, finalize, released_cluster, replace, replace_all, wait_for_level,
+};
 
 const DAY_SECONDS: i64 = 24 * 3600;
 /// The file of a data directory that has the start of the rollback window.
@@ -22,8 +23,6 @@ const RECORD: &str = "upgrade";
 /// For a controller to report its version.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const FINALIZE: &[&str] = &["upgrade", "finalize"];
-/// Part of the warning that the controllers do not look for proxies that cannot enforce a policy.
-const UNCHECKED: &str = "too old to tell";
 
 /// Waits until `maille version` shows a phase, and returns its description of the upgrade.
 async fn wait_for_phase(cluster: &Cluster, phase: &str) -> anyhow::Result<Value> {
@@ -48,35 +47,19 @@ fn ensure_fails(output: &ProcessOutput, reason: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Builds a Gateway at which a route with a hostname takes the requests of a protected route.
-fn overlapping_routes() -> String {
-    let rules = [prefix_rule("/", "app")];
-    let site = json!({"parentRefs": [parent()], "hostnames": ["shop.test"], "rules": rules});
-    let target = json!({"kind": "HTTPRoute", "name": "admin"});
-    let policy = json!({"targetRef": target, "action": "Deny", "rules": [{}]});
-    let objects = [
-        service("app", "app", "http").to_string(),
-        object(
-            "Gateway",
-            GATEWAY,
-            &gateway_spec(&[listener("http", "HTTP", 80)]),
-        ),
-        object("HTTPRoute", "site", &site),
-        http_route("admin", &[prefix_rule("/admin", "app")]),
-        object("AuthorizationPolicy", "admin", &policy),
-    ];
-    objects.join("\n---\n")
-}
-
 fn settings(labels: &Value) -> String {
     let metadata = json!({"name": "default", "labels": labels});
     json!({"apiVersion": "maille.dev/v1alpha1", "kind": "MeshSettings", "metadata": metadata, "spec": {}})
         .to_string()
 }
 
+/// Builds an object that needs this version's feature level, by a label that dev builds gate.
 fn rate_limit(service: &str) -> String {
+    let labels = json!({"maille-test-this-level": "yes"});
+    let metadata = json!({"name": "limit", "namespace": NAMESPACE, "labels": labels});
     let spec = json!({"targetRef": {"name": service}, "total": {"requests": 10}});
-    object("RateLimitPolicy", "limit", &spec)
+    json!({"apiVersion": "maille.dev/v1alpha1", "kind": "RateLimitPolicy", "metadata": metadata, "spec": spec})
+        .to_string()
 }
 
 /// Waits until the rollback window of every controller ends in this many days.
@@ -123,26 +106,24 @@ async fn advance_days(cluster: &mut Cluster, days: i64) -> anyhow::Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn controllers_of_0_2_0_neither_finalize_nor_check_enforcement() -> anyhow::Result<()> {
-    let cluster = released_cluster(Release::V0_2_0).await?;
-    ensure_fails(&cluster.cli(FINALIZE).await?, "older version")?;
-    let app = service("app", "app", "http").to_string();
-    for command in ["diff", "apply"] {
-        let output = cluster.cli_with_file(&[command], &app).await?;
-        ensure!(output.stderr.contains(UNCHECKED), "{output:?}");
-    }
+/// Checks an upgrade without a new feature level, which has no rollback window to end.
+async fn check_nothing_is_pending(cluster: &mut Cluster) -> anyhow::Result<()> {
+    replace_all(cluster, Binaries::get()).await?;
+    wait_for_phase(cluster, "finalized").await?;
+    let output = cluster.cli(FINALIZE).await?;
+    ensure!(output.stdout.contains("nothing to"), "{output:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_command_needs_every_controller_to_be_upgraded_and_running() -> anyhow::Result<()> {
-    // The last release whose finalization begins protections, about which the checks warn.
-    let mut cluster = released_cluster(Release::V0_3_0).await?;
+    let mut cluster = released_cluster(RELEASE).await?;
+    if !RAISES_LEVEL {
+        return check_nothing_is_pending(&mut cluster).await;
+    }
     replace(&mut cluster, 1, Binaries::get()).await?;
     replace(&mut cluster, 2, Binaries::get()).await?;
     let last = cluster.controllers[0].name.clone();
-    cluster.apply(&overlapping_routes()).await?;
     let check = Checker::for_hosts(&cluster);
     check
         .warns("upgrade-finalized", &["in progress", &last])
@@ -157,20 +138,8 @@ async fn the_command_needs_every_controller_to_be_upgraded_and_running() -> anyh
     let pending = wait_for_phase(&cluster, "pending").await?;
     let deadline = pending["finalizesAt"].as_str().context("a time")?;
     check
-        .warns(
-            "upgrade-finalized",
-            &[
-                "upgrade finalize",
-                deadline,
-                "protections begin at finalization",
-            ],
-        )
+        .warns("upgrade-finalized", &["upgrade finalize", deadline])
         .await?;
-    let words = [
-        "HTTPRoute shop/admin",
-        "another rule sends to the same backend",
-    ];
-    check.warns("finalization", &words).await?;
     // Its record still has the new level, but it may return with the old binary.
     cluster.stop(0).await?;
     ensure_fails(
@@ -183,11 +152,6 @@ async fn the_command_needs_every_controller_to_be_upgraded_and_running() -> anyh
     finalize(&mut cluster).await?;
     check.passes("upgrade-finalized").await?;
     check.passes("finalization").await?;
-    let app = service("app", "app", "http").to_string();
-    for command in ["diff", "apply"] {
-        let output = cluster.cli_with_file(&[command], &app).await?;
-        ensure!(!output.stderr.contains(UNCHECKED), "{output:?}");
-    }
     let again = cluster.cli(FINALIZE).await?;
     ensure!(
         again.code == Some(0) && again.stdout.contains("nothing to"),
@@ -198,7 +162,10 @@ async fn the_command_needs_every_controller_to_be_upgraded_and_running() -> anyh
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_an_accepted_write_of_a_newer_object_finalizes() -> anyhow::Result<()> {
-    let mut cluster = released_cluster(Release::V0_1_0).await?;
+    let mut cluster = released_cluster(RELEASE).await?;
+    if !RAISES_LEVEL {
+        return check_nothing_is_pending(&mut cluster).await;
+    }
     cluster
         .apply(&service("app", "app", "http").to_string())
         .await?;
@@ -226,7 +193,7 @@ async fn only_an_accepted_write_of_a_newer_object_finalizes() -> anyhow::Result<
         HOLD_LABEL,
     )?;
     cluster.apply(&settings(&json!({}))).await?;
-    wait_for_level(&mut cluster, 1).await?;
+    wait_for_level(&mut cluster, RELEASE.level).await?;
 
     let output = cluster.cli_with_file(&["apply"], &limit).await?;
     ensure!(
@@ -238,8 +205,10 @@ async fn only_an_accepted_write_of_a_newer_object_finalizes() -> anyhow::Result<
 
 #[tokio::test(flavor = "multi_thread")]
 async fn seven_days_finalize_unless_the_level_is_held_or_rolled_back() -> anyhow::Result<()> {
-    let release = Release::LAST;
-    let mut cluster = released_cluster(release).await?;
+    let mut cluster = released_cluster(RELEASE).await?;
+    if !RAISES_LEVEL {
+        return check_nothing_is_pending(&mut cluster).await;
+    }
     let hold = settings(&json!({HOLD_LABEL: "true"}));
     // The older version stores the label.
     cluster.apply(&hold).await?;
@@ -259,13 +228,13 @@ async fn seven_days_finalize_unless_the_level_is_held_or_rolled_back() -> anyhow
 
     // The rolled-back controller keeps its record.
     advance_days(&mut cluster, 6).await?;
-    replace(&mut cluster, 0, &Binaries::released(release)).await?;
+    replace(&mut cluster, 0, &Binaries::released(RELEASE)).await?;
     wait_for_phase(&cluster, "inProgress").await?;
     wait_for_reset(&cluster.controllers[1..]).await?;
     replace(&mut cluster, 0, Binaries::get()).await?;
     wait_for_days_left(&mut cluster, 7).await?;
 
-    wait_for_level(&mut cluster, release.level).await?;
+    wait_for_level(&mut cluster, RELEASE.level).await?;
     advance_days(&mut cluster, 7).await?;
     wait_for_level(&mut cluster, LEVEL).await
 }
@@ -277,11 +246,14 @@ fn a_kubernetes_resource_finalizes_unless_the_level_is_held() -> anyhow::Result<
         let config = json!({"kubeconfig": kubernetes.kubeconfig()});
         let mut cluster = Cluster::prepare(3, |it| it["kubernetes"] = config.clone()).await?;
         for index in 0..3 {
-            cluster.start_binary(index, &Binaries::released(Release::V0_1_0).controller())?;
+            cluster.start_binary(index, &Binaries::released(RELEASE).controller())?;
         }
         cluster.ready().await?;
         let hold = settings(&json!({HOLD_LABEL: "true"}));
         kubernetes.apply(&hold).await?;
+        if !RAISES_LEVEL {
+            return check_nothing_is_pending(&mut cluster).await;
+        }
         replace_all(&mut cluster, Binaries::get()).await?;
         wait_for_phase(&cluster, "held").await?;
 
@@ -301,7 +273,7 @@ fn a_kubernetes_resource_finalizes_unless_the_level_is_held() -> anyhow::Result<
             .await
         };
         wait_for_status(HOLD_LABEL).await?;
-        wait_for_level(&mut cluster, 1).await?;
+        wait_for_level(&mut cluster, RELEASE.level).await?;
 
         kubernetes.apply(&settings(&json!({}))).await?;
         wait_for_level(&mut cluster, LEVEL).await?;

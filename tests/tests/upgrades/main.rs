@@ -1,16 +1,15 @@
-//! Upgrades of a running mesh from the binaries of each release, which `tests/peers/fetch released`
-//! builds from the git history.
+//! Upgrades of a running mesh from the binaries of the last release, which `tests/peers/fetch
+//! released` builds from the git history.
 
 mod check;
 mod configuration;
 mod finalize;
 mod guard;
-mod new_kinds;
-mod old_sidecars;
 mod protocol;
 mod reports;
 mod rollback;
 mod traffic;
+mod unserved;
 
 use std::time::Duration;
 
@@ -22,6 +21,11 @@ use maille_tests::wait;
 use serde_json::{Value, json};
 use xds_api::node::LEVEL;
 
+/// The release that the tests upgrade from.
+const RELEASE: Release = Release::LAST;
+/// Whether this version has a feature level of its own. Until then, an upgrade needs no
+/// finalization, and can always be rolled back.
+const RAISES_LEVEL: bool = LEVEL > RELEASE.level;
 /// For every controller to apply a new level.
 const RAISE_TIMEOUT: Duration = Duration::from_secs(30);
 /// For a controller to find that it cannot read its log.
@@ -92,9 +96,9 @@ fn unknown_level_message() -> String {
 }
 
 /// Checks that a released controller exits with the reason, and then restores the current one.
-async fn check_rollback_is_refused(cluster: &mut Cluster, release: Release) -> anyhow::Result<()> {
+async fn check_rollback_is_refused(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.stop(1).await?;
-    cluster.start_binary(1, &Binaries::released(release).controller())?;
+    cluster.start_binary(1, &Binaries::released(RELEASE).controller())?;
     let process = cluster.controllers[1].process.as_mut().context("started")?;
     let status = process.wait_exit(EXIT_TIMEOUT).await?;
     let log = process.log();

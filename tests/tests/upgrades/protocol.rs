@@ -1,10 +1,10 @@
-//! A current sidecar and a released one negotiate the released revision of `maille/1`.
+//! A current sidecar and a released one understand each other over `maille/1`.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::ensure;
-use maille_tests::binaries::{Binaries, Release};
+use maille_tests::binaries::Binaries;
 use maille_tests::cluster::Cluster;
 use maille_tests::mesh::{self, NAMESPACE, object, service};
 use maille_tests::sidecar::SidecarSpec;
@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::start_sidecar;
+use crate::{RELEASE, start_sidecar};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -47,27 +47,8 @@ async fn send(listener: SocketAddr, method: &str, fields: &str) -> anyhow::Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sidecar_of_0_1_0_is_sent_nothing_that_it_does_not_understand() -> anyhow::Result<()> {
-    call_each_other(Release::V0_1_0).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_sidecar_of_0_2_0_is_sent_nothing_that_it_does_not_understand() -> anyhow::Result<()> {
-    call_each_other(Release::V0_2_0).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_sidecar_of_0_3_0_is_sent_nothing_that_it_does_not_understand() -> anyhow::Result<()> {
-    call_each_other(Release::V0_3_0).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_sidecar_of_0_4_0_is_sent_nothing_that_it_does_not_understand() -> anyhow::Result<()> {
-    call_each_other(Release::V0_4_0).await
-}
-
-async fn call_each_other(release: Release) -> anyhow::Result<()> {
-    let (old, new) = (&Binaries::released(release), Binaries::get());
+async fn a_released_sidecar_is_sent_nothing_that_it_does_not_understand() -> anyhow::Result<()> {
+    let (old, new) = (&Binaries::released(RELEASE), Binaries::get());
     let cluster = Cluster::bootstrap(1).await?;
     for (name, client, server) in [("to-old", new, old), ("to-new", old, new)] {
         let (listener, caller) = (ports::free(), format!("caller-{name}"));
@@ -101,12 +82,7 @@ async fn call_each_other(release: Release) -> anyhow::Result<()> {
         if name == "to-old" {
             let large = format!("X-Large: {}\r\n", "a".repeat(500_000));
             let response = send(listener, "GET", &large).await?;
-            let expected = if release == Release::V0_1_0 {
-                "maille-error: headers_too_large"
-            } else {
-                "http/1.1 200 "
-            };
-            ensure!(response.contains(expected), "{response:.1000}");
+            ensure!(response.starts_with("http/1.1 200 "), "{response:.1000}");
         }
     }
     Ok(())

@@ -7,7 +7,7 @@ pub(crate) mod kubernetes;
 use std::time::Duration;
 
 use anyhow::ensure;
-use maille_tests::binaries::{Binaries, Release};
+use maille_tests::binaries::Binaries;
 use maille_tests::check::CheckReport;
 use maille_tests::gateway::{EdgeClient, LoadCounts, SteadyLoad, TestAuthority};
 use maille_tests::mesh::{HOST, NAMESPACE, object_in};
@@ -16,9 +16,8 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use xds_api::node::LEVEL;
 
-use crate::stored_objects;
+use crate::{RAISES_LEVEL, RELEASE, stored_objects};
 
-const RELEASE: Release = Release::LAST;
 /// Requests a second.
 const RATE: u32 = 200;
 /// The traffic that each phase must see.
@@ -71,7 +70,7 @@ async fn rehearse(
     run.check_phase("released", old, RELEASE.level).await?;
     run.installation.upgrade().await?;
     run.check_phase("upgraded", new, RELEASE.level).await?;
-    // Both outlast the minute after which 0.2.0 raised its own level.
+    // The level must not rise by itself in the meantime.
     let end = Instant::now() + Duration::from_secs(tier::short_or_full(70, 300));
     while Instant::now() < end {
         run.load.continue_for(ROUND).await?;
@@ -84,7 +83,9 @@ async fn rehearse(
         .await?;
     run.installation.maille(new, "upgrade finalize").await?;
     run.check_phase("finalized", new, LEVEL).await?;
-    run.installation.check_rollback_is_refused().await?;
+    if RAISES_LEVEL {
+        run.installation.check_rollback_is_refused().await?;
+    }
     run.load.continue_for(ROUND).await?;
 
     let (counts, rate) = run.load.finish().await?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use maille_tests::application::Application;
-use maille_tests::binaries::{Binaries, Release};
+use maille_tests::binaries::Binaries;
 use maille_tests::cluster::Cluster;
 use maille_tests::mesh::{self, NAMESPACE, object, service};
 use maille_tests::process::Process;
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use crate::{finalize, released_cluster, replace, start_sidecar, stored_objects};
+use crate::{RELEASE, finalize, released_cluster, replace, start_sidecar, stored_objects};
 
 /// 200 requests a second.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(5);
@@ -23,7 +23,7 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(5);
 const REQUESTS_PER_STEP: u64 = 200;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The sidecars of `old` stay released, those of `new` are current, and those of `rolling` are
-/// replaced. `envoy` has Envoy and a policy, whose translation changes with the feature level. A
+/// replaced. `envoy` has Envoy and a policy. A
 /// released and a current client each call all four.
 const SERVICES: [&str; 4] = ["old", "new", "rolling", "envoy"];
 
@@ -43,39 +43,16 @@ struct RunningMesh {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upgrade_from_0_1_0_and_a_rollback_lose_no_request_and_no_object() -> anyhow::Result<()>
-{
-    upgrade_and_roll_back(Release::V0_1_0).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_upgrade_from_0_2_0_and_a_rollback_lose_no_request_and_no_object() -> anyhow::Result<()>
-{
-    upgrade_and_roll_back(Release::V0_2_0).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_upgrade_from_0_3_0_and_a_rollback_lose_no_request_and_no_object() -> anyhow::Result<()>
-{
-    upgrade_and_roll_back(Release::V0_3_0).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_upgrade_from_0_4_0_and_a_rollback_lose_no_request_and_no_object() -> anyhow::Result<()>
-{
-    upgrade_and_roll_back(Release::V0_4_0).await
-}
-
-async fn upgrade_and_roll_back(release: Release) -> anyhow::Result<()> {
-    let (old, new) = (&Binaries::released(release), Binaries::get());
-    let mut mesh = RunningMesh::start(release).await?;
+async fn an_upgrade_and_a_rollback_lose_no_request_and_no_object() -> anyhow::Result<()> {
+    let (old, new) = (&Binaries::released(RELEASE), Binaries::get());
+    let mut mesh = RunningMesh::start().await?;
     let (objects, handled) = (mesh.objects().await?, mesh.handled());
     let (stop, stopped) = oneshot::channel();
     let load = tokio::spawn(send_requests(mesh.listeners.clone(), stopped));
 
     mesh.replace_controllers(new).await?;
     mesh.replace_sidecars(new).await?;
-    ensure!(mesh.cluster.status(0).await?.feature_level == release.level);
+    ensure!(mesh.cluster.status(0).await?.feature_level == RELEASE.level);
     mesh.replace_controllers(old).await?;
     mesh.replace_sidecars(old).await?;
     mesh.replace_controllers(new).await?;
@@ -109,10 +86,10 @@ async fn upgrade_and_roll_back(release: Release) -> anyhow::Result<()> {
 }
 
 impl RunningMesh {
-    async fn start(release: Release) -> anyhow::Result<RunningMesh> {
-        let (old, new) = (&Binaries::released(release), Binaries::get());
+    async fn start() -> anyhow::Result<RunningMesh> {
+        let (old, new) = (&Binaries::released(RELEASE), Binaries::get());
         let mut mesh = RunningMesh {
-            cluster: released_cluster(release).await?,
+            cluster: released_cluster(RELEASE).await?,
             servers: Vec::new(),
             clients: Vec::new(),
             listeners: Vec::new(),

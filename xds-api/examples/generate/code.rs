@@ -13,26 +13,6 @@ const TREE: &str = "tree.rs";
 /// The encoded `FileDescriptorSet`, for reading messages by reflection.
 const DESCRIPTORS: &str = "descriptors.bin";
 
-/// The methods that released server traits have gained. Implementations of those traits must keep
-/// compiling.
-const ADDED_METHODS: &[&str] = &[
-    "accept_peering",
-    "certify_application",
-    "change_trust_domain",
-    "enforcement_gaps",
-    "finalize_upgrade",
-    "import_root",
-    "invite_peering",
-    "peer_trust",
-    "protections",
-    "received_trust",
-    "record_backup",
-    "request_named_root",
-    "request_root",
-    "rotate_secrets",
-    "update_secrets",
-];
-
 /// Compiles the `.proto` files under `protos` into the existing directory `target`: one Rust file
 /// per package, plus the descriptors.
 ///
@@ -61,26 +41,7 @@ pub(crate) fn generate(protos: &Path, target: &Path) -> Result<(), Box<dyn Error
         .bytes(".")
         .compile_well_known_types(true)
         .compile_fds_with_config(descriptors, config)?;
-    add_default_methods(&target.join("maille.v1.rs"))?;
     Ok(nest_packages(target)?)
-}
-
-/// Gives each of the [`ADDED_METHODS`] a body. tonic's own default stubs would change the types of
-/// streaming methods.
-fn add_default_methods(path: &Path) -> Result<(), Box<dyn Error>> {
-    const BODY: &str = " {
-            drop(request);
-            Err(tonic::Status::unimplemented(\"the server does not implement this method\"))
-        }";
-    let mut code = std::fs::read_to_string(path)?;
-    for method in ADDED_METHODS {
-        // The client's methods are `pub`.
-        let start = code.find(&format!("  async fn {method}("));
-        let end = start.and_then(|start| Some(start + code[start..].find(';')?));
-        let end = end.ok_or(format!("no server trait has the method {method}"))?;
-        code.replace_range(end..=end, BODY);
-    }
-    Ok(std::fs::write(path, code)?)
 }
 
 /// Moves each package into the folder of its `.proto` files, such as `envoy/config/core/v3.rs`.

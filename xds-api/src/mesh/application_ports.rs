@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// The pod annotation with the ports on which the pod's proxy can accept mesh TLS, as a
-/// [`PortSet`](super::port_set::PortSet). Proxies before 0.4.0 and gateways lack it.
+/// [`PortSet`](super::port_set::PortSet). Gateways lack it.
 pub const REDIRECTED_PORTS_ANNOTATION: &str = "maille.dev/redirected-ports";
 /// The longest such list that the mesh stores. A workload with a longer one uses the mesh port.
 pub const MAX_REDIRECTED_PORTS_LEN: usize = 1_024;

@@ -23,7 +23,7 @@ pub const DEFAULT_HEADERS: [&str; 5] = [
 /// the proxy that sends the check.
 pub const IDENTITY_HEADER: &str = "x-original-identity";
 
-/// The variable of a sign-in URL that needs feature level 4.
+/// The variable of a sign-in URL that expands to the request's method.
 pub const METHOD_VARIABLE: &str = "request_method";
 
 /// The headers that frame or route a message, or that only a proxy may set.

@@ -1,12 +1,14 @@
 //! htpasswd files. The controller validates them, and gateways verify passwords against them.
 
+mod stored;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::RangeInclusive;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 
-use crate::util::yaml;
+use stored::decode;
 
 /// The start of the ID under which `GatewayKeys` serves an htpasswd file.
 pub const USERS_ID_PREFIX: &str = "users-";
@@ -120,14 +122,6 @@ pub fn without_invalid_lines(file: &[u8]) -> Vec<u8> {
     kept
 }
 
-/// A file in a legacy encoding is not decoded, and its names are compared as bytes.
-fn decode(file: &[u8]) -> Vec<u8> {
-    let decoded = yaml::decode(file)
-        .ok()
-        .filter(|it| !it.contains('\u{fffd}'));
-    decoded.map_or_else(|| file.to_vec(), String::into_bytes)
-}
-
 /// Returns the lines that are neither blank nor comments, each with its number.
 fn lines(text: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     let lines = (1..).zip(text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii));
@@ -230,12 +224,15 @@ mod tests {
             "ann:H\nbob:H",
             "\u{feff}ann:H\r\n\r\nbob:H\r\n",
             "ann:H\rbob:H\r",
+            "ann:H\n\u{feff}bob:H\u{1a}",
             "# staff\n  ann : H \t\nbob:H:Bob from sales\nann:H\n\n",
         ] {
             let text = text.replace('H', HASH);
             check(text.as_bytes(), Ok(both));
             let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes);
             check(&Vec::from_iter(utf16), Ok(both));
+            let utf32 = text.chars().map(u32::from).flat_map(u32::to_be_bytes);
+            check(&Vec::from_iter(utf32), Ok(both));
         }
         check(&[b"j\xfcrg:", HASH.as_bytes()].concat(), Ok(&[b"j\xfcrg"]));
     }

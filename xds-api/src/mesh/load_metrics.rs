@@ -5,8 +5,3 @@ pub const RESPONSE_SECONDS: &str = "maille.answer_seconds";
 
 /// The node feature of a client that supports `send_all_clusters` instead of a list of names.
 pub const SEND_ALL_CLUSTERS: &str = "envoy.lrs.supports_send_all_clusters";
-
-#[deprecated = "use `RESPONSE_SECONDS`"]
-pub const ANSWER_SECONDS: &str = RESPONSE_SECONDS;
-#[deprecated = "use `SEND_ALL_CLUSTERS`"]
-pub const SENDS_ALL: &str = SEND_ALL_CLUSTERS;

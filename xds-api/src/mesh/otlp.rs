@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
+use crate::util::text;
+
 /// The `traceparent` of every export request. It is not sampled, so that the collector's sidecar
 /// does not trace the export, which would produce more spans to export.
 pub const EXPORT_TRACEPARENT: &str = "00-00000000000000000000000000000001-0000000000000001-00";
@@ -34,13 +36,13 @@ const RESERVED_HEADERS: [&str; 8] = [
 /// # Errors
 ///
 /// Returns a constant message, which cannot quote a credential.
-pub fn parse_headers(text: &[u8]) -> Result<HeaderMap, &'static str> {
+pub fn parse_headers(file: &[u8]) -> Result<HeaderMap, &'static str> {
     const INVALID: &str = "`otlp-headers` must hold `name=value` pairs, separated by commas";
-    if text.len() > MAX_HEADERS_BYTES {
+    if file.len() > MAX_HEADERS_BYTES {
         return Err("`otlp-headers` is longer than 8 KiB; shorten it");
     }
-    let text = str::from_utf8(text).map_err(|_| INVALID)?;
-    let pairs = text.trim_start_matches('\u{feff}').split([',', '\n']);
+    let text = text::decode(file).map_err(|_| "`otlp-headers` is not text; save it as UTF-8")?;
+    let pairs = text.split([',', '\n']);
     let mut headers = HeaderMap::new();
     for pair in pairs.map(str::trim).filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').ok_or(INVALID)?;

@@ -28,6 +28,7 @@ struct ResourceTable {
     version: MeshVersion,
     resources: BTreeMap<(TypeUrl, Arc<str>), Arc<Resource>>,
     control_plane: Option<ControlPlane>,
+    refusal: Option<Status>,
 }
 
 impl View for ResourceTable {
@@ -146,6 +147,13 @@ impl FakeServer {
         self.update(|table| table.control_plane = control_plane);
     }
 
+    /// Makes new streams fail with this status. `None` accepts them again.
+    pub fn set_refusal(&self, refusal: Option<Status>) {
+        self.shared
+            .table
+            .send_modify(|table| table.refusal = refusal);
+    }
+
     /// Returns the mesh version being served.
     pub fn version(&self) -> MeshVersion {
         self.shared.table.borrow().version
@@ -193,6 +201,9 @@ impl AggregatedDiscoveryService for FakeAds {
         &self,
         request: Request<Streaming<DeltaDiscoveryRequest>>,
     ) -> Result<Response<Self::DeltaAggregatedResourcesStream>, Status> {
+        if let Some(refusal) = &self.0.table.borrow().refusal {
+            return Err(refusal.clone());
+        }
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let stream = AdsStream {
             table: self.0.table.subscribe(),

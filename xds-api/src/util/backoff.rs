@@ -7,7 +7,9 @@ use std::time::Duration;
 pub struct Backoff {
     base: Duration,
     max: Duration,
-    range: Duration,
+    factor: u32,
+    /// The failures since the last reset.
+    failures: u32,
     has_jitter: bool,
 }
 
@@ -17,7 +19,8 @@ impl Backoff {
         Self {
             base,
             max,
-            range: base,
+            factor: 2,
+            failures: 0,
             has_jitter: false,
         }
     }
@@ -31,16 +34,27 @@ impl Backoff {
         }
     }
 
+    /// Multiplies the delay by `factor` instead of doubling it.
+    pub const fn with_factor(self, factor: u32) -> Self {
+        Self { factor, ..self }
+    }
+
+    /// Returns the delay without jitter after a number of failures in a row, which is at least 1.
+    /// For callers that store the number themselves.
+    pub fn delay_after(&self, failures: u32) -> Duration {
+        let growth = self.factor.saturating_pow(failures.saturating_sub(1));
+        self.base.saturating_mul(growth).min(self.max())
+    }
+
     /// Returns the next delay.
     pub fn next_delay(&mut self) -> Duration {
         self.advance(if self.has_jitter { rand::random() } else { 1.0 })
     }
 
-    /// Returns `fraction` (0 to 1) of the current range, and doubles the range.
+    /// Counts a failure, and returns `fraction` (0 to 1) of its delay.
     fn advance(&mut self, fraction: f64) -> Duration {
-        let delay = self.range.mul_f64(fraction);
-        self.range = self.range.saturating_mul(2).min(self.max());
-        delay
+        self.failures = self.failures.saturating_add(1);
+        self.delay_after(self.failures).mul_f64(fraction)
     }
 
     /// Returns the upper bound of all delays.
@@ -50,7 +64,7 @@ impl Backoff {
 
     /// Resets the delay range after a success.
     pub fn reset(&mut self) {
-        self.range = self.base;
+        self.failures = 0;
     }
 }
 

@@ -65,40 +65,6 @@ pub fn normalize(filter: &str) -> Result<String, LogFilterError> {
     Ok(normalized?.join(","))
 }
 
-/// Returns a normalized filter with the current paths of the modules of `crate_name`. `moved` has
-/// the earlier and the current path of each module, without the crate's name.
-pub fn with_current_paths(filter: &str, crate_name: &str, moved: &[(&str, &str)]) -> String {
-    rename_modules(filter, crate_name, moved, "::")
-}
-
-/// Returns a normalized filter that names the crates into which modules of `crate_name` have moved.
-/// `moved` has each module and its path now, both without the prefix `crate_name` and a separator.
-pub fn with_current_crates(filter: &str, crate_name: &str, moved: &[(&str, &str)]) -> String {
-    rename_modules(filter, crate_name, moved, "_")
-}
-
-fn rename_modules(
-    filter: &str,
-    crate_name: &str,
-    moved: &[(&str, &str)],
-    separator: &str,
-) -> String {
-    let rename = |directive: &str| {
-        let path = directive.strip_prefix(crate_name)?.strip_prefix("::")?;
-        let after = |module: &str| {
-            let rest = path.strip_prefix(module)?;
-            (rest.is_empty() || rest.starts_with([':', '=', '['])).then_some(rest)
-        };
-        moved
-            .iter()
-            .find_map(|(old, new)| Some(format!("{crate_name}{separator}{new}{}", after(old)?)))
-    };
-    let directives = filter
-        .split(',')
-        .map(|it| rename(it).unwrap_or_else(|| it.to_owned()));
-    Vec::from_iter(directives).join(",")
-}
-
 fn normalize_directive(directive: &str, has_default: bool) -> Result<String, LogFilterError> {
     if let Some(level) = level(directive) {
         return Ok(level.to_owned());
@@ -194,24 +160,5 @@ mod tests {
         ] {
             assert_eq!(normalize(input), Err(expected), "{input}");
         }
-    }
-
-    #[test]
-    fn earlier_paths_select_the_moved_modules() {
-        let check = |filter, expected| {
-            assert_eq!(
-                with_current_paths(filter, "a", &[("dns", "servers::dns")]),
-                expected
-            );
-        };
-        check("warn,a::dns=debug", "warn,a::servers::dns=debug");
-        check(
-            "a::dns::serve,a::dns",
-            "a::servers::dns::serve,a::servers::dns",
-        );
-        check(
-            "a::dns_client,b::dns,a::servers::dns",
-            "a::dns_client,b::dns,a::servers::dns",
-        );
     }
 }

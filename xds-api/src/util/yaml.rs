@@ -1,22 +1,20 @@
-//! The reader of every file that users write: manifests, chart values and configuration.
+//! The parser of manifests, chart values and configuration files.
 //!
-//! [`read`] and [`decode`] turn bytes into text, and [`parse`] turns text into documents. JSON is
-//! read as YAML. Scalars resolve as in `kubectl` and Helm. A [`Budget`] bounds the memory of all
-//! documents of one input together, with their aliases expanded.
+//! [`parse`] turns [text](super::text) into documents. JSON is read as YAML. Scalars resolve as in
+//! `kubectl` and Helm. A [`Budget`] bounds the memory of all documents of one input together, with
+//! their aliases expanded.
 //!
 //! Errors give a position and never quote a value, because files may contain secrets.
 
 mod budget;
 mod documents;
-mod encoding;
 mod error;
 mod loader;
 mod node;
 mod scalar;
 
-pub use budget::{Budget, MAX_DEPTH, MAX_INPUT_BYTES, MAX_MEMORY_BYTES};
+pub use budget::{Budget, MAX_DEPTH, MAX_MEMORY_BYTES};
 pub use documents::{Document, Documents, parse, parse_one};
-pub use encoding::{decode, read, read_file};
 pub use error::{Error, ErrorKind};
 pub use node::{Key, Node, Position, Span, Style, Value};
 

@@ -8,10 +8,3 @@ mod client;
 
 pub use crate::xds::server::{AckResult, Request, RequestError, Response, Server, View};
 pub use client::{Client, Received, ReceivedResource, Rejected};
-
-#[deprecated = "use `ReceivedResource`"]
-pub type Arrived = ReceivedResource;
-#[deprecated = "use `AckResult`"]
-pub use self::AckResult as Verdict;
-#[deprecated = "use `RequestError`"]
-pub use self::RequestError as Refusal;

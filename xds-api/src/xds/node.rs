@@ -22,36 +22,24 @@ pub const GRPC_AGENTS: &str = "gRPC";
 /// no configuration that needs a higher one.
 pub const LEVEL: u32 = 5;
 
-/// The feature level from which the protections of 0.4.0 change what proxies receive, and from
-/// which `maille check` fails for a gap in them. Below it, `check` only warns.
-pub const PROTECTION_LEVEL: u32 = 4;
-
-/// The feature level from which a former server keeps admitting a policy's clients during a
-/// handover, and `maille check` fails for a policy that denies them or has no proxy.
-pub const REVIEW_LEVEL: u32 = 5;
-
-/// The feature level from which a retired root still authenticates renewals, backups include the
-/// whole issuance log, and `maille check` fails for refused proxies and damaged state.
-pub const RECOVERY_LEVEL: u32 = 5;
-
-/// The feature level from which Envoy follows routes for authorizers and affinity, forwards paths
-/// unchanged where no policy reads them, and keeps slow streams from blocking others.
-pub const ENVOY_PARITY_LEVEL: u32 = 5;
+/// The feature level of the previous release. This version serves no mesh and no proxy below it,
+/// so only the replay of old logs and the decoders of stored data know of lower levels.
+pub const OLDEST_SERVED_LEVEL: u32 = 5;
 
 /// The label of `MeshSettings` that keeps the feature level from rising. It is a label because the
 /// older version must be able to store it, before an upgrade and after a rollback.
 pub const HOLD_LABEL: &str = "maille.dev/hold-feature-level";
 
 /// The response header with which a controller says that the warnings about a change name the
-/// proxies that cannot enforce it. Controllers before 0.3.0 do not look for them.
+/// proxies that cannot enforce it. Only the CLI of 0.5.0 reads it.
 pub const ENFORCEMENT_HEADER: &str = "maille-enforcement-checked";
 
-/// The request header that limits `EnforcementGaps` to one namespace. A field would break the
-/// programs that construct the empty request. Controllers before 0.5.0 ignore it.
+/// The request header that limits `EnforcementGaps` to one namespace.
 pub const NAMESPACE_HEADER: &str = "maille-namespace";
 
 /// The response header that invites a proxy to send its reports on the xDS connection. The
-/// controller's flow control then keeps unread reports from blocking xDS requests.
+/// controller's flow control then keeps unread reports from blocking xDS requests. Only proxies
+/// of 0.5.0 read it.
 pub const MULTIPLEX_HEADER: &str = "maille-multiplex";
 
 /// The ALPN protocol that a proxy offers besides `h2` if it needs a certificate or its first
@@ -68,6 +56,30 @@ const MAX_FIELD_BYTES: usize = 256;
 const INCARNATION: &str = "incarnation";
 const INDEX: &str = "index";
 const FEATURE_LEVEL: &str = "feature_level";
+
+/// Returns the release that introduced [`OLDEST_SERVED_LEVEL`].
+pub fn oldest_served_release() -> String {
+    format!("0.{OLDEST_SERVED_LEVEL}.0")
+}
+
+/// The refusal of a native proxy below [`OLDEST_SERVED_LEVEL`]. Its gRPC code must be
+/// `FAILED_PRECONDITION`: after an authentication error, a proxy would join again or withdraw its
+/// identity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[error(
+    "this proxy {}, and the controllers need release {} or later. It gets no changes or certificates. Upgrade it, restart its pod, or roll the controllers back",
+    .0.map_or_else(|| "reports no feature level".to_owned(), |level| format!("has feature level {level}")),
+    oldest_served_release()
+)]
+pub struct OutdatedProxy(Option<u32>);
+
+/// Returns the feature level that a native proxy reports, if this version serves it.
+pub fn check_proxy_level(level: Option<u32>) -> Result<u32, OutdatedProxy> {
+    match level {
+        Some(level) if level >= OLDEST_SERVED_LEVEL => Ok(level),
+        _ => Err(OutdatedProxy(level)),
+    }
+}
 
 /// The reason why a node message is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -105,12 +117,9 @@ pub struct NodeInfo {
     pub locality: String,
     /// The mesh version that the client already has.
     pub view: Option<MeshVersion>,
-    /// The highest feature level that a native client supports. `None` means level 1.
+    /// The highest feature level that a native client supports. `None` for other clients.
     pub level: Option<u32>,
 }
-
-#[deprecated = "use `NodeInfo`"]
-pub type Claim = NodeInfo;
 
 impl NodeInfo {
     /// `<namespace>/<workload>`.

@@ -1,5 +1,5 @@
 //! The faults of a host's redirection rules. `maille-init watch` finds them, and the proxy reports
-//! them in the metadata of its xDS node. Controllers before 0.4.0 ignore that field.
+//! them in the metadata of its xDS node.
 
 use crate::envoy::config::core::v3::Node;
 use crate::google::protobuf::{Value, value};

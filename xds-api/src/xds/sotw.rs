@@ -7,8 +7,3 @@
 mod to_delta;
 
 pub use crate::xds::server::{AckResult, Request, RequestError, Response, Server, View};
-
-#[deprecated = "use `AckResult`"]
-pub use self::AckResult as Verdict;
-#[deprecated = "use `RequestError`"]
-pub use self::RequestError as Refusal;

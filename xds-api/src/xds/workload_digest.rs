@@ -1,8 +1,7 @@
 //! A digest of the parts of a host's registration that select its policies.
 //!
 //! A sidecar reports its own in the metadata of its xDS node. A controller can then tell whether
-//! the registered instance describes that process, or its predecessor or successor. Controllers
-//! before 0.4.0 ignore the field.
+//! the registered instance describes that process, or its predecessor or successor.
 
 use std::collections::BTreeMap;
 

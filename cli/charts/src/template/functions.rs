@@ -68,6 +68,7 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
             let count = arguments.len();
             return Err(format!("invalid arguments for `{name}` ({count} given)"));
         }
+        ("fail", [Value::String(message)]) => return Err(message.clone()),
         _ => return Err(format!("unsupported function `{name}`")),
     })
 }

@@ -8,8 +8,9 @@ use std::time::Duration;
 use jiff::Timestamp;
 use rustls::crypto::aws_lc_rs;
 use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use xds_api::runtime::pem;
+use xds_api::text;
 
 use super::NextCredentials;
 use crate::failure::{Exit, Failure, Outcome};
@@ -40,8 +41,10 @@ impl Credentials {
             read(&directory.join(name))
         })?;
         credentials.directory = Some(directory.to_owned());
-        let endpoints = String::from_utf8_lossy(&read(&directory.join("endpoints"))?)
-            .lines()
+        let path = directory.join("endpoints");
+        let endpoints = text::read(&path)
+            .map_err(|error| unreadable(&path, error))?
+            .split(['\r', '\n'])
             .map(|line| {
                 line.split('#')
                     .next()
@@ -63,22 +66,15 @@ impl Credentials {
         read: impl Fn(&str) -> Outcome<Vec<u8>>,
     ) -> Outcome<Credentials> {
         let certificates = |name: &str| {
-            let corrupt = || corrupt(&format!("{name} of {source}"));
-            let pem = read(name)?;
-            let found = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>();
-            let found = found.map_err(|error| corrupt().caused_by(error))?;
-            if found.is_empty() {
-                Err(corrupt())
-            } else {
-                Ok(found)
-            }
+            pem::parse_certificates(&read(name)?)
+                .map_err(|error| corrupt(&format!("{name} of {source}")).caused_by(error))
         };
         let chain = certificates("client.crt")?;
         let roots = certificates("ca.crt")?;
         let expires_at = x509_parser::parse_x509_certificate(&chain[0])
             .map(|(_, leaf)| leaf.validity().not_after.timestamp())
             .map_err(|error| corrupt(&format!("client.crt of {source}")).caused_by(error))?;
-        let key = PrivateKeyDer::from_pem_slice(&read("client.key")?)
+        let key = pem::parse_private_key(&read("client.key")?)
             .map_err(|error| corrupt(&format!("client.key of {source}")).caused_by(error))?;
         let tls = config(chain, key, roots).map_err(|error| corrupt(source).caused_by(error))?;
         Ok(Credentials {
@@ -181,6 +177,26 @@ mod tests {
         assert_eq!(denied.exit(), Exit::Denied);
         assert!(denied.to_string().contains("chown -R"), "{denied}");
         assert_eq!(failure(io::ErrorKind::NotFound).exit(), Exit::NotFound);
+    }
+
+    #[test]
+    fn the_admin_directory_is_read_as_editors_save_it() {
+        let issued = rcgen::generate_simple_self_signed([]).unwrap();
+        let files = [
+            ("client.crt", issued.cert.pem()),
+            ("client.key", issued.signing_key.serialize_pem()),
+            ("ca.crt", issued.cert.pem()),
+            ("endpoints", "c1:4702 # first\n\nc2:4702\n".to_owned()),
+        ];
+        for form in 0..4 {
+            let directory = tempfile::tempdir().unwrap();
+            for (name, text) in &files {
+                let forms = xds_api::testing::saved_forms(&text.replace('\n', "\r\n"));
+                std::fs::write(directory.path().join(name), &forms[form]).unwrap();
+            }
+            let (_, endpoints) = Credentials::load(directory.path()).unwrap();
+            assert_eq!(endpoints, ["c1:4702", "c2:4702"]);
+        }
     }
 
     #[test]

@@ -116,8 +116,8 @@ impl Cluster {
     }
 }
 
-/// Probes a controller. One that rejects the probe, for example because it is too old to know it,
-/// counts as healthy: it is reachable, and will respond to the real request in the same way.
+/// Probes a controller. One that rejects the probe counts as healthy: it is reachable, and will
+/// respond to the real request in the same way.
 async fn has_quorum(mut client: Client) -> bool {
     let probe = client.await_change(api::AwaitChangeRequest::default());
     match probe.await {
@@ -127,7 +127,13 @@ async fn has_quorum(mut client: Client) -> bool {
 }
 
 /// Reports a broken connection as `Unavailable`; tonic reports it as `Unknown` or `Internal`.
+/// Also explains an unknown RPC, whose status has no message.
 pub(super) fn classify(endpoint: &Endpoint, status: Status) -> Status {
+    if status.code() == Code::Unimplemented {
+        return Status::unimplemented(format!(
+            "the controller at {endpoint} is too old for this request; upgrade it, or use a CLI of its version"
+        ));
+    }
     // Only a status that was created locally has a source.
     let chain = std::iter::successors(status.source(), |&error| error.source());
     let Some(cause) = chain.last() else {
@@ -147,4 +153,19 @@ pub(super) fn classify(endpoint: &Endpoint, status: Status) -> Status {
 /// not have taken effect.
 pub fn is_connection_lost(status: &Status) -> bool {
     status.code() == Code::Unavailable && status.source().is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_rpc_names_the_controller_and_the_remedy() {
+        let endpoint = Endpoint::Socket("admin.sock".into());
+        let status = classify(&endpoint, Status::unimplemented(""));
+        assert_eq!(status.code(), Code::Unimplemented);
+        let message = status.message();
+        let expected = "admin.sock is too old for this request; upgrade it";
+        assert!(message.contains(expected), "{message}");
+    }
 }

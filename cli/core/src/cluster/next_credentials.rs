@@ -64,10 +64,11 @@ impl NextCredentials {
     /// Switches to the new certificate, and trusts the controllers of both peer CAs.
     pub fn install(&self, directory: &Path) -> Outcome {
         let path = directory.join("ca.crt");
-        let trusted = fs::read(&path).context(format!("cannot read {}", path.display()))?;
-        let added = self.ca_certificate.as_bytes();
+        let trusted =
+            xds_api::text::read(&path).context(format!("cannot read {}", path.display()))?;
+        let added = &self.ca_certificate;
         if !trusted.starts_with(added) {
-            replace(directory, "ca.crt", &[added, &trusted].concat())?;
+            replace(directory, "ca.crt", format!("{added}{trusted}").as_bytes())?;
         }
         replace(directory, "client.key", self.key.as_bytes())?;
         replace(directory, "client.crt", self.certificate.as_bytes())

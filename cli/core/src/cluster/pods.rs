@@ -3,13 +3,13 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::LocalBoxFuture;
-use serde_json::Value;
 
 use super::{Credentials, Endpoint, user_certificate};
 use crate::args::connection::KubernetesArgs;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
-use crate::kubernetes::pod::is_ready;
+use crate::kubernetes::objects::Pod;
+use crate::kubernetes::pod::{is_ready, phase};
 use crate::printer::eprint;
 use crate::util::json::ValueExt;
 use xds_api::ports;
@@ -36,7 +36,7 @@ pub(super) fn endpoints<'a>(
         let namespace = &options.control_plane_namespace;
         let core = format!("/api/v1/namespaces/{namespace}");
         let pods = kubernetes
-            .list(&format!("{core}/pods?{CONTROLLER_SELECTOR}"))
+            .list_as(&format!("{core}/pods?{CONTROLLER_SELECTOR}"))
             .await
             .map_err(with_connect_hint)?;
         let names = by_readiness(&pods);
@@ -99,13 +99,13 @@ fn select_pods(running: Vec<String>, requested: &[String]) -> Outcome<Vec<String
 }
 
 /// Returns the running pods, ready ones first. An unready one can still report what it waits for.
-fn by_readiness(pods: &[Value]) -> Vec<String> {
-    let mut running: Vec<&Value> = pods
+fn by_readiness(pods: &[Pod]) -> Vec<String> {
+    let mut running: Vec<&Pod> = pods
         .iter()
-        .filter(|pod| pod["status"]["phase"] == "Running")
+        .filter(|pod| phase(pod) == Some("Running"))
         .collect();
     running.sort_by_key(|pod| !is_ready(pod));
-    let name = |pod: &&Value| pod["metadata"]["name"].as_str().map(str::to_owned);
+    let name = |pod: &&Pod| pod.metadata.name.clone();
     running.iter().filter_map(name).collect()
 }
 
@@ -124,6 +124,7 @@ mod tests {
             pod("c", "Running", "True"),
             json!({"metadata": {"name": "d"}, "status": {"phase": "Running"}}),
         ];
+        let pods = pods.map(|pod| serde_json::from_value(pod).expect("a valid pod"));
         assert_eq!(by_readiness(&pods), ["c", "a", "d"]);
     }
 

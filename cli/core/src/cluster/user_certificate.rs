@@ -53,7 +53,7 @@ pub(super) async fn request_certificate(kubernetes: &Kubernetes) -> Outcome<Cred
     let path = format!("{CSR_PATH}/{name}");
     let probe = async || issued_chain(&kubernetes.get(&path).await?.unwrap_or_default()["status"]);
     let Some(chain) = try_poll_until(limit, POLL_INTERVAL, probe, Option::is_some).await? else {
-        let message = "no controller signed your certificate request: there is no leader, or the controllers run an older version";
+        let message = "no controller signed your certificate request: there is no leader";
         let hint = "`kubectl get csr` shows the request; see docs/guides/admin-access.md for another way to authenticate";
         return Err(Failure::new(Exit::Unreachable, message).hint(hint));
     };

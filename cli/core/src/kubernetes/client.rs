@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::BoxFuture;
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use kube::client::{AuthError, Body};
 use kube::config::ExecConfig;
 use kube::{Client, Config};
@@ -50,6 +50,7 @@ fn from_config(config: Config) -> Outcome<Client> {
 }
 
 /// A client with one credential from the plugin.
+#[derive(Clone)]
 struct AuthSession {
     client: Client,
     credential: Arc<Credential>,
@@ -76,7 +77,7 @@ impl AuthSession {
     }
 }
 
-/// A service that renews its session when the credential expires, as it may during a watch.
+/// A service that renews its session when the credential expires or is rejected, as client-go does.
 struct RenewingService(Arc<RenewalState>);
 
 struct RenewalState {
@@ -86,12 +87,12 @@ struct RenewalState {
 }
 
 impl RenewalState {
-    async fn client(&self) -> Outcome<Client> {
+    async fn session(&self) -> Outcome<AuthSession> {
         let mut session = self.session.lock().await;
-        if session.credential.is_expired() {
+        if session.credential.needs_renewal() {
             *session = AuthSession::start(&self.config, &self.plugin).await?;
         }
-        Ok(session.client.clone())
+        Ok(session.clone())
     }
 }
 
@@ -107,8 +108,12 @@ impl tower_service::Service<Request<Body>> for RenewingService {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let shared = Arc::clone(&self.0);
         Box::pin(async move {
-            let client = shared.client().await?;
-            Ok(client.send(request).await?)
+            let session = shared.session().await?;
+            let response = session.client.send(request).await?;
+            if response.status() == StatusCode::UNAUTHORIZED {
+                session.credential.mark_rejected();
+            }
+            Ok(response)
         })
     }
 }

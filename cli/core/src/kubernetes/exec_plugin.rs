@@ -6,6 +6,8 @@
 use std::io::{ErrorKind, IsTerminal};
 use std::process::Stdio;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use kube::config::{ExecConfig, ExecInteractiveMode};
@@ -17,13 +19,30 @@ use tokio::sync::Mutex;
 
 /// The most output that is read from a plugin. A certificate chain and its key take a few KiB.
 const MAX_OUTPUT_BYTES: u64 = 1 << 20;
+/// How long a failed run stands for further ones, so that the clients and requests of one command
+/// do not each prompt the user. A long-running command then notices a new login.
+const FAILURE_LIFETIME: Duration = Duration::from_secs(5);
 
 /// The result of a run. An error is a message that contains no secrets.
 type RunResult = Result<Arc<Credential>, String>;
 
-/// The last run and its input. One command may open several clients, and a plugin may be slow or
-/// prompt the user.
-static LAST_RUN: Mutex<Option<(Value, RunResult)>> = Mutex::const_new(None);
+/// The last run. One command may open several clients, and a plugin may be slow or prompt the user.
+static LAST_RUN: Mutex<Option<PluginRun>> = Mutex::const_new(None);
+
+struct PluginRun {
+    input: Value,
+    result: RunResult,
+    finished_at: Instant,
+}
+
+impl PluginRun {
+    fn is_current(&self, now: Instant) -> bool {
+        match &self.result {
+            Ok(credential) => !credential.needs_renewal(),
+            Err(_) => now < self.finished_at + FAILURE_LIFETIME,
+        }
+    }
+}
 
 /// The `status` of an `ExecCredential`. It is not `Debug`, so that it cannot be printed.
 #[derive(Deserialize)]
@@ -33,6 +52,8 @@ pub(super) struct Credential {
     pub(super) client_certificate_data: Option<String>,
     pub(super) client_key_data: Option<String>,
     expiration_timestamp: Option<Timestamp>,
+    #[serde(skip)]
+    is_rejected: AtomicBool,
 }
 
 #[derive(Deserialize)]
@@ -41,29 +62,38 @@ struct ExecCredential {
 }
 
 impl Credential {
-    pub(super) fn is_expired(&self) -> bool {
+    /// Returns whether the credential has expired or was rejected.
+    pub(super) fn needs_renewal(&self) -> bool {
         let expiry = self.expiration_timestamp;
-        expiry.is_some_and(|expiry| expiry <= Timestamp::now())
+        self.is_rejected.load(Ordering::Relaxed)
+            || expiry.is_some_and(|expiry| expiry <= Timestamp::now())
+    }
+
+    /// Records that the API server has responded with 401.
+    pub(super) fn mark_rejected(&self) {
+        self.is_rejected.store(true, Ordering::Relaxed);
     }
 }
 
-/// Returns the plugin's credential. Runs the plugin again only if the credential has expired.
+/// Returns the plugin's credential. Runs the plugin only if the last result is outdated.
 pub(super) async fn credential(plugin: &ExecConfig) -> RunResult {
     let input = json!([plugin, plugin.cluster]);
     let mut last_run = LAST_RUN.lock().await;
-    if let Some((last_input, result)) = &*last_run
-        && *last_input == input
-        && !result
-            .as_ref()
-            .is_ok_and(|credential| credential.is_expired())
+    if let Some(last) = &*last_run
+        && last.input == input
+        && last.is_current(Instant::now())
     {
-        return result.clone();
+        return last.result.clone();
     }
     let name = plugin.command.as_deref().unwrap_or_default();
     let result = run(name, plugin).await.map(Arc::new);
     let result =
         result.map_err(|reason| format!("the kubeconfig's credential plugin `{name}` {reason}"));
-    *last_run = Some((input, result.clone()));
+    *last_run = Some(PluginRun {
+        input,
+        result: result.clone(),
+        finished_at: Instant::now(),
+    });
     result
 }
 
@@ -127,4 +157,30 @@ fn command(name: &str, plugin: &ExecConfig) -> Result<Command, String> {
         command.stdin(Stdio::null());
     }
     Ok(command)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_failure_is_reused_briefly_and_a_credential_until_it_is_rejected() {
+        let now = Instant::now();
+        let later = now + FAILURE_LIFETIME;
+        let finished = |result| PluginRun {
+            input: Value::Null,
+            result,
+            finished_at: now,
+        };
+        let failure = finished(Err("failed".to_owned()));
+        assert!(failure.is_current(now) && !failure.is_current(later));
+
+        let credential: Credential = serde_json::from_value(json!({"token": "a"})).unwrap();
+        let credential = Arc::new(credential);
+        let success = finished(Ok(Arc::clone(&credential)));
+        assert!(success.is_current(later));
+        credential.mark_rejected();
+        assert!(!success.is_current(now));
+    }
 }

@@ -13,8 +13,7 @@ use kube::config::AuthInfo;
 use rustls::crypto::{CryptoProvider, KeyProvider, aws_lc_rs};
 use rustls::sign::{Signer, SigningKey};
 use rustls::{SignatureAlgorithm, SignatureScheme};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls_pki_types::PrivateKeyDer;
 use x509_parser::x509::X509Version;
 
 /// Makes kube accept the user's certificate if that has version 1.
@@ -38,8 +37,8 @@ fn certificate_version(user: &AuthInfo) -> Option<X509Version> {
         Some(encoded) => STANDARD.decode(encoded).ok()?,
         None => std::fs::read(user.client_certificate.as_ref()?).ok()?,
     };
-    let der = CertificateDer::from_pem_slice(&pem).ok()?;
-    let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
+    let chain = xds_api::runtime::pem::parse_certificates(&pem).ok()?;
+    let (_, certificate) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
     Some(certificate.version())
 }
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tonic::Code;
 use xds_api::maille::v1::{
     Mesh, TrafficRequest, TrafficResponse, TrafficSelector, WorkloadsRequest, WorkloadsResponse,
 };
@@ -12,7 +11,7 @@ use crate::args::filter::PeerArgs;
 use crate::args::namespace::NamespaceArgs;
 use crate::args::resource::ResourceKind;
 use crate::cluster::{Client, Cluster};
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
 use crate::printer::{Printer, eprint, pluralize};
 
 /// The interval between queries while reports are due.
@@ -47,17 +46,9 @@ pub async fn fetch(
 ) -> Outcome<TrafficResponse> {
     let query = async || {
         let call = async |mut client: Client| client.traffic(request.clone()).await;
-        match cluster.call(call).await {
-            Ok(response) => Ok(response.into_inner()),
-            Err(status) if status.code() == Code::Unimplemented => Err(Failure::failed(
-                "cannot read traffic statistics: the controllers are older than this CLI",
-            )
-            .hint("upgrade the controllers; `maille version` shows the versions")),
-            Err(status) => Err(Failure::from_status(
-                "cannot read traffic statistics",
-                &status,
-            )),
-        }
+        cluster
+            .request("cannot read traffic statistics", call)
+            .await
     };
     let mut response = query().await?;
     if response.rows.is_empty()

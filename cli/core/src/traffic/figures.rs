@@ -165,7 +165,7 @@ impl Figures {
         self.stats.in_flight.saturating_add(self.stats.streams_open)
     }
 
-    /// Returns whether open requests are reported. Older proxies report neither them nor statuses.
+    /// Returns whether open requests are reported. Envoy and gRPC report neither them nor statuses.
     fn knows_open_requests(&self) -> bool {
         self.open_requests() > 0 || self.stats.status_counts().next().is_some()
     }

@@ -3,14 +3,11 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::{Method, Request, StatusCode};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
-use xds_api::runtime::dial;
+use xds_api::runtime::{dial, http1};
 
 /// More than any sidecar sends: its config covers one workload, and its metric series are bounded.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
@@ -76,9 +73,7 @@ async fn exchange_within(
     body: String,
 ) -> Result<(StatusCode, String), FetchError> {
     let request = Request::builder().method(method).uri(path);
-    let request = request
-        .header("host", address)
-        .body(Full::new(Bytes::from(body)));
+    let request = request.header("host", address).body(Bytes::from(body));
     let reason = match timeout(limit, send(stream, request)).await {
         Ok(Ok(response)) => return Ok(response),
         Ok(Err(error)) => error.to_string(),
@@ -93,20 +88,11 @@ async fn exchange_within(
 
 async fn send(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin,
-    request: http::Result<Request<Full<Bytes>>>,
+    request: http::Result<Request<Bytes>>,
 ) -> Result<(StatusCode, String), Box<dyn std::error::Error + Send + Sync>> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let mut response = std::pin::pin!(async {
-        let (head, body) = sender.send_request(request?).await?.into_parts();
-        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?;
-        let text = String::from_utf8_lossy(&body.to_bytes()).into_owned();
-        Ok((head.status, text))
-    });
-    tokio::select! {
-        result = &mut response => result,
-        // The connection may close before the last part of the body is consumed.
-        _closed = connection => response.await,
-    }
+    let response = http1::exchange(stream, request?, MAX_RESPONSE_BYTES).await?;
+    let text = String::from_utf8_lossy(response.body()).into_owned();
+    Ok((response.status(), text))
 }
 
 #[cfg(test)]

@@ -8,6 +8,9 @@ pub trait ValueExt {
 
     /// Returns a string's text, or an empty text for any other value.
     fn text(&self) -> &str;
+
+    /// Returns the `<namespace>/<name>` of a Kubernetes object.
+    fn qualified_name(&self) -> String;
 }
 
 impl ValueExt for Value {
@@ -17,5 +20,10 @@ impl ValueExt for Value {
 
     fn text(&self) -> &str {
         self.as_str().unwrap_or_default()
+    }
+
+    fn qualified_name(&self) -> String {
+        let text = |key: &str| self["metadata"][key].text();
+        format!("{}/{}", text("namespace"), text("name"))
     }
 }

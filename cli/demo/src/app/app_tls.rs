@@ -6,10 +6,10 @@ use std::sync::Arc;
 use cli_core::failure::{Failure, FailureContext, Outcome};
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client};
+use xds_api::runtime::pem;
 
 /// The name in the applications' certificate. It is unknown to the mesh.
 const SERVER_NAME: &str = "application.example";
@@ -58,13 +58,13 @@ pub(super) async fn connect(
 }
 
 fn read_chain(file: &Path) -> Outcome<Vec<CertificateDer<'static>>> {
-    let pems = CertificateDer::pem_file_iter(file);
-    let chain = pems.and_then(Iterator::collect);
-    chain.map_err(|error| cert_failure(file, error))
+    let bytes = std::fs::read(file).map_err(|error| cert_failure(file, error))?;
+    pem::parse_certificates(&bytes).map_err(|error| cert_failure(file, error))
 }
 
 fn read_key(file: &Path) -> Outcome<PrivateKeyDer<'static>> {
-    PrivateKeyDer::from_pem_file(file).map_err(|error| cert_failure(file, error))
+    let bytes = std::fs::read(file).map_err(|error| cert_failure(file, error))?;
+    pem::parse_private_key(&bytes).map_err(|error| cert_failure(file, error))
 }
 
 fn cert_failure(file: &Path, error: impl std::error::Error + Send + Sync + 'static) -> Failure {

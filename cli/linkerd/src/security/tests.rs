@@ -6,8 +6,8 @@ mod defaults;
 mod egress;
 mod routes;
 
+use controller_ingress::Severity;
 use serde_json::Value;
-use xds_api::ingress::Severity;
 
 use super::*;
 use crate::testing;

@@ -6,11 +6,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use cli_core::failure::{FailureContext, Outcome};
+use cli_core::kubernetes::objects::{ContainerStatus, ObjectExt, ObjectMeta, Pod};
 use cli_core::kubernetes::pod;
-use cli_core::util::json::ValueExt;
 use futures_util::future::join_all;
 use futures_util::{AsyncReadExt, StreamExt, stream};
-use serde_json::{Value, json};
+use serde_json::Value;
 use xds_api::ports;
 
 use super::admin_port::{AdminPort, CONTROLLER_PAGES, ENVOY_PAGES, PROXY_PAGES};
@@ -39,7 +39,7 @@ const POD_TIMEOUT: Duration = Duration::from_secs(20);
 /// The facts about a pod that decide whether and how it is collected.
 struct PodSummary {
     /// The object with only its namespace and name.
-    reference: Value,
+    reference: Pod,
     node: String,
     /// The UID of the pod's owner, or else its own.
     owner: String,
@@ -47,30 +47,30 @@ struct PodSummary {
     is_enrolled: bool,
     is_completed: bool,
     /// Maille's containers, each with its number of restarts.
-    containers: Vec<(String, u64)>,
+    containers: Vec<(String, i32)>,
 }
 
 impl PodSummary {
-    fn new(pod: &Value, names: &[&str]) -> PodSummary {
-        let statuses = pod::container_statuses(pod).filter(|it| names.contains(&it["name"].text()));
-        let container = |it: &Value| {
-            (
-                it["name"].text().to_owned(),
-                it["restartCount"].as_u64().unwrap_or(0),
-            )
-        };
-        let [namespace, name] = ["namespace", "name"].map(|key| &pod["metadata"][key]);
+    fn new(pod: &Pod, names: &[&str]) -> PodSummary {
+        let statuses = pod::container_statuses(pod).filter(|it| names.contains(&it.name.as_str()));
+        let container = |it: &ContainerStatus| (it.name.clone(), it.restart_count);
+        let metadata = &pod.metadata;
+        let owners = metadata.owner_references.iter().flatten();
+        let mut uids = owners.map(|owner| &owner.uid).chain(&metadata.uid);
         PodSummary {
-            reference: json!({"metadata": {"namespace": namespace, "name": name}}),
-            node: pod["spec"]["nodeName"].text().to_owned(),
-            owner: pod
-                .pointer("/metadata/ownerReferences/0/uid")
-                .unwrap_or(&pod["metadata"]["uid"])
-                .text()
-                .to_owned(),
+            reference: Pod {
+                metadata: ObjectMeta {
+                    namespace: metadata.namespace.clone(),
+                    name: metadata.name.clone(),
+                    ..ObjectMeta::default()
+                },
+                ..Pod::default()
+            },
+            node: pod::node_name(pod).unwrap_or_default().to_owned(),
+            owner: uids.next().cloned().unwrap_or_default(),
             is_ready: pod::is_ready(pod),
             is_enrolled: pod::enrolment(pod).is_some(),
-            is_completed: matches!(pod["status"]["phase"].text(), "Succeeded" | "Failed"),
+            is_completed: pod::is_completed(pod),
             containers: statuses.map(container).collect(),
         }
     }
@@ -80,7 +80,7 @@ impl PodSummary {
     }
 
     /// Sorts unready pods first, then restarted ones, and completed ones last.
-    fn rank(&self) -> (bool, bool, Reverse<u64>) {
+    fn rank(&self) -> (bool, bool, Reverse<i32>) {
         let restarts = self.containers.iter().map(|(_, restarts)| restarts).sum();
         (self.is_completed, self.is_ready, Reverse(restarts))
     }
@@ -133,7 +133,12 @@ async fn list(
     containers: &[&str],
 ) -> Vec<PodSummary> {
     let mut pods = Vec::new();
-    let visit = |pod: &mut Value| pods.push(PodSummary::new(pod, containers));
+    let visit = |object: &mut Value| match serde_json::from_value(object.clone()) {
+        Ok(pod) => pods.push(PodSummary::new(&pod, containers)),
+        Err(_) => source
+            .collector
+            .omit(item, "cannot parse a pod, so its logs are missing"),
+    };
     source.list(item, &format!("/api/v1/{path}"), visit).await;
     pods.retain(|pod| pod.is_enrolled || !pod.containers.is_empty());
     prioritize(pods)
@@ -169,7 +174,7 @@ async fn collect_first(
         source.collector.omit(folder, &reason);
     }
     let collect = async |pod: &PodSummary| {
-        let folder = format!("{folder}/{}", pod::name(&pod.reference));
+        let folder = format!("{folder}/{}", pod.reference.qualified_name());
         let work = async { tokio::join!(logs(source, &folder, pod), state(source, &folder, pod)) };
         if tokio::time::timeout(POD_TIMEOUT, work).await.is_err() {
             source
@@ -184,7 +189,8 @@ async fn collect_first(
 }
 
 async fn state(source: &ClusterSource<'_>, folder: &str, pod: &PodSummary) {
-    let [namespace, name] = ["namespace", "name"].map(|key| pod.reference["metadata"][key].text());
+    let namespace = pod.reference.namespace();
+    let name = pod.reference.name();
     for (is_present, port, pages) in [
         (
             pod.is_enrolled || pod.has("maille-proxy"),
@@ -206,7 +212,7 @@ async fn state(source: &ClusterSource<'_>, folder: &str, pod: &PodSummary) {
 }
 
 async fn logs(source: &ClusterSource<'_>, folder: &str, pod: &PodSummary) {
-    let collect = async |(name, restarts): &(String, u64)| {
+    let collect = async |(name, restarts): &(String, i32)| {
         let current = read_log(source, pod, name, false);
         source
             .collector
@@ -255,7 +261,7 @@ mod tests {
             owner: owner.to_owned(),
             node: node.to_owned(),
             is_ready,
-            ..PodSummary::new(&Value::Null, &[])
+            ..PodSummary::new(&Pod::default(), &[])
         };
         let mut pods = vec![pod("healthy", "node-0", true)];
         for number in 0..10 {

@@ -277,7 +277,7 @@ checks! {
             cause: "A controller cannot reach a leader with a quorum, or the controllers name \
                 different leaders."
             remedy: "Start a majority of the voters, and let them reach each other on the peer \
-                port. If a majority have lost their data, see docs/guides/backup-and-restore.md."
+                port. If a majority have lost their data, see docs/guides/disaster-recovery.md."
         LeaderStable "leader-stable"
             verifies: "running leaders are not replaced again and again"
             cause: "In ten minutes, more than two elections replaced a leader that was still \
@@ -374,16 +374,18 @@ checks! {
         UpgradeFinalized "upgrade-finalized"
             verifies: "no upgrade is waiting to be finalized"
             cause: "An upgrade is in progress, or can still be rolled back. Its new features are \
-                not in effect yet."
+                not in effect yet. The check fails if a controller no longer serves the mesh's \
+                feature level."
             remedy: "Upgrade all controllers, and run `maille upgrade finalize`. To keep the \
                 option of a rollback, set the label `maille.dev/hold-feature-level` on \
                 MeshSettings. See docs/guides/upgrade.md."
         Finalization "finalization"
-            verifies: "finalizing the upgrade changes no object's traffic"
-            cause: "Finalizing the upgrade will change the traffic or the meaning of the listed \
-                objects, and cannot be undone."
+            verifies: "the controller reports no change that waits for finalization"
+            cause: "The controller lists objects whose traffic or meaning the finalization will \
+                change. No feature level of this release causes such a change, so its \
+                controllers examine no objects and list none."
             remedy: "Review each change, and edit the object as the finding says before you \
-                finalize. See docs/reference/feature-levels.md."
+                finalize, which cannot be undone. See docs/guides/upgrade.md."
         RootsValid "roots-valid"
             verifies: "the root CA is valid for at least 30 more days"
             cause: "The active root expires within 30 days, a compromised root is still trusted, \
@@ -407,10 +409,13 @@ checks! {
         ProxiesAdmitted "proxies-admitted"
             verifies: "the controllers refuse no proxy with an unrevoked certificate"
             cause: "A proxy's certificate is too old to renew, or is from another mesh with this \
-                root. Or the proxy claims a configuration that the controllers never had."
+                root. Or the proxy's feature level is below 5, or it claims a configuration that \
+                the controllers never had."
             remedy: "For an expired certificate, give the host a new token from `maille token \
-                create`, and restart its proxy. The other causes may mean that the controllers \
-                have lost state, so follow the finding. See docs/guides/disaster-recovery.md."
+                create`, and restart its proxy. For a feature level below 5, upgrade the proxy, \
+                restart its pod, or roll the controllers back. The other causes may mean that the \
+                controllers have lost state, so follow the finding. See \
+                docs/guides/disaster-recovery.md."
         ProxiesConnected "proxies-connected"
             verifies: "every registered workload is connected"
             cause: "A registered workload has no connection to a controller that responded."
@@ -426,8 +431,7 @@ checks! {
             remedy: "Correct the object that the error names, or revert the change."
         ProxyFeatureLevel "proxies-read" as "proxy-feature-level"
             verifies: "all proxies support the mesh's feature level"
-            cause: "A proxy is older than the controllers, so it lacks newer features. One that is \
-                too old to accept a changed trust domain fails its connections."
+            cause: "A proxy is older than the controllers, so it lacks newer features."
             remedy: "Restart the workload with the current sidecar version."
         EnvoyScope "envoy-scope"
             verifies: "no Envoy is about to outgrow its memory"

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 
 use cli_charts::Chart;
 use cli_core::failure::Outcome;
-use cli_core::kubernetes::Kubernetes;
-use cli_core::kubernetes::pod::is_ready;
-use cli_core::util::json::ValueExt;
+use cli_core::kubernetes::objects::{ConfigMap, Node, ObjectExt, Pod, entry};
+use cli_core::kubernetes::{Kubernetes, node, pod};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -24,7 +23,7 @@ const REMOVE_FLAG: &str = "--remove";
 /// The start of the installer's log messages.
 const LOG_PREFIX: &str = "maille-init: ";
 /// The installer's exit code after an error.
-const EXIT_FAILURE: i64 = 6;
+const EXIT_FAILURE: i32 = 6;
 /// A restarted installer takes up to this long to notice a conflict again.
 const RECOVERY_TIME: SignedDuration = SignedDuration::from_secs(25);
 
@@ -56,7 +55,7 @@ pub(super) async fn preflight(
     };
     let is_used = earlier.iter().any(needs_plugin)
         || !kubernetes
-            .list(PLUGIN_PODS)
+            .list_as::<Pod>(PLUGIN_PODS)
             .await?
             .iter()
             .all(is_uninstaller);
@@ -77,12 +76,12 @@ async fn chaining(kubernetes: &Kubernetes) -> Outcome<Option<Finding>> {
 }
 
 /// An exclusive Cilium reverts every change of the file that it writes.
-fn check_cilium(map: &Value) -> Finding {
-    let (settings, namespace) = (&map["data"], map["metadata"]["namespace"].text());
-    let is_set = |key: &str| !settings[key].text().is_empty();
+fn check_cilium(map: &ConfigMap) -> Finding {
+    let namespace = map.namespace();
+    let is_set = |key: &str| entry(&map.data, key).is_some_and(|value| !value.is_empty());
     let mut finding = Finding::new(
         CheckId::CniChaining,
-        !(is_true(&settings["cni-exclusive"]) && is_set("write-cni-conf-when-ready")),
+        !(is_true(entry(&map.data, "cni-exclusive")) && is_set("write-cni-conf-when-ready")),
         "Cilium accepts chained CNI plugins".to_owned(),
         format!(
             "Cilium removes other plugins from the CNI configuration, so Maille's CNI plugin cannot work; set `cni.exclusive=false` in its Helm values, or `cni-exclusive` in ConfigMap {namespace}/cilium-config, and restart its agents"
@@ -96,11 +95,11 @@ fn check_cilium(map: &Value) -> Finding {
 }
 
 async fn coverage(kubernetes: &Kubernetes) -> Outcome<Finding> {
-    let nodes = kubernetes.list("/api/v1/nodes").await?;
-    let plugins = kubernetes.list(PLUGIN_PODS).await?;
+    let nodes = kubernetes.list_in(None).await?;
+    let plugins = kubernetes.list_as::<Pod>(PLUGIN_PODS).await?;
     let failing = plugins.iter().filter_map(|pod| {
         let error = installer_error(pod, Timestamp::now())?;
-        Some((pod["spec"]["nodeName"].text().to_owned(), error))
+        Some((pod::node_name(pod).unwrap_or_default().to_owned(), error))
     });
     let (names, errors): (Vec<String>, Vec<String>) = failing.unzip();
     let Some(error) = errors.first() else {
@@ -114,19 +113,14 @@ async fn coverage(kubernetes: &Kubernetes) -> Outcome<Finding> {
 }
 
 /// Returns the error with which a pod's installer has exited, unless it has recovered.
-fn installer_error(pod: &Value, now: Timestamp) -> Option<String> {
-    let lists = ["initContainerStatuses", "containerStatuses"].into_iter();
-    let mut containers = lists.flat_map(|list| pod["status"][list].items());
-    containers.find_map(|container| {
-        let state = &container["state"];
-        let started = state["running"]["startedAt"].text().parse::<Timestamp>();
-        let has_recovered = started.is_ok_and(|time| now.duration_since(time) > RECOVERY_TIME);
-        let exit = state
-            .get("terminated")
-            .unwrap_or(&container["lastState"]["terminated"]);
-        let (_, error) = exit["message"].text().rsplit_once(LOG_PREFIX)?;
-        (exit["exitCode"] == EXIT_FAILURE && !has_recovered)
-            .then(|| error.trim().replace('\n', "; "))
+fn installer_error(pod: &Pod, now: Timestamp) -> Option<String> {
+    pod::container_statuses(pod).find_map(|container| {
+        let started = pod::running_since(container);
+        let has_recovered = started.is_some_and(|time| now.duration_since(time) > RECOVERY_TIME);
+        let mut states = container.state.iter().chain(&container.last_state);
+        let exit = states.find_map(|state| state.terminated.as_ref())?;
+        let (_, error) = exit.message.as_ref()?.rsplit_once(LOG_PREFIX)?;
+        (exit.exit_code == EXIT_FAILURE && !has_recovered).then(|| error.trim().replace('\n', "; "))
     })
 }
 
@@ -141,17 +135,17 @@ fn plugin_pod_spec() -> Outcome<Value> {
 
 /// Fails only if no node runs the plugin, and otherwise warns: on a single node, the plugin may be
 /// about to start, or may keep working while its pod is replaced.
-fn evaluate(nodes: &[Value], plugins: &[Value], pod_spec: &Value) -> Finding {
+fn evaluate(nodes: &[Node], plugins: &[Pod], pod_spec: &Value) -> Finding {
     let covered = plugins
         .iter()
-        .filter(|pod| is_ready(pod) && !is_uninstaller(pod))
-        .filter_map(|pod| pod["spec"]["nodeName"].as_str());
+        .filter(|pod| pod::is_ready(pod) && !is_uninstaller(pod))
+        .filter_map(pod::node_name);
     let covered: BTreeSet<&str> = covered.collect();
     // No pods start on an unreachable node.
     let eligible = nodes
         .iter()
-        .filter(|node| is_ready(node) && is_schedulable(pod_spec, &node["metadata"]["labels"]))
-        .filter_map(|node| node["metadata"]["name"].as_str());
+        .filter(|node| node::is_ready(node) && is_schedulable(pod_spec, &node.labels_json()))
+        .map(Node::name);
     let missing = eligible.filter(|name| !covered.contains(name));
     let finding = Finding::from_offenders(
         CheckId::NodesRedirect,
@@ -166,9 +160,8 @@ fn evaluate(nodes: &[Value], plugins: &[Value], pod_spec: &Value) -> Finding {
     }
 }
 
-fn is_uninstaller(pod: &Value) -> bool {
-    let containers = pod["spec"]["containers"].items();
-    let mut arguments = containers.flat_map(|one| one["args"].items());
+fn is_uninstaller(pod: &Pod) -> bool {
+    let mut arguments = pod::app_containers(pod).flat_map(|one| &one.args).flatten();
     arguments.any(|one| one == REMOVE_FLAG)
 }
 
@@ -186,6 +179,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
+    use crate::commands::check::testing::{typed, typed_list};
 
     fn node(name: &str, labels: Value) -> Value {
         let ready = json!([{"type": "Ready", "status": "True"}]);
@@ -208,7 +202,11 @@ mod tests {
     fn nodes_without_the_plugin_are_reported() {
         let planned = plugin_pod_spec().unwrap();
         let check = |plugins: &[Value], expected: (bool, bool), start: &str| {
-            let finding = evaluate(&[linux("a"), linux("b")], plugins, &planned);
+            let finding = evaluate(
+                &typed_list(&[linux("a"), linux("b")]),
+                &typed_list(plugins),
+                &planned,
+            );
             assert_eq!(
                 (finding.passed(), finding.is_warning()),
                 expected,
@@ -241,7 +239,7 @@ mod tests {
         ] {
             let pod =
                 json!({"status": {"containerStatuses": [{"state": state, "lastState": last}]}});
-            let error = installer_error(&pod, "2026-01-01T00:01:00Z".parse().unwrap());
+            let error = installer_error(&typed(&pod), "2026-01-01T00:01:00Z".parse().unwrap());
             assert_eq!(
                 error.as_deref(),
                 is_failing.then_some("conflict; remedy"),
@@ -261,7 +259,7 @@ mod tests {
             let map = json!({"data": {
                 "cni-exclusive": exclusive, "write-cni-conf-when-ready": written, "read-cni-conf": custom,
             }});
-            assert_eq!(check_cilium(&map).verdict, expected, "{map}");
+            assert_eq!(check_cilium(&typed(&map)).verdict, expected, "{map}");
         }
     }
 
@@ -269,7 +267,7 @@ mod tests {
     fn ineligible_nodes_need_no_plugin() {
         let planned = plugin_pod_spec().unwrap();
         let check = |node: Value, expected: bool| {
-            let finding = evaluate(std::slice::from_ref(&node), &[], &planned);
+            let finding = evaluate(&[typed(&node)], &[], &planned);
             assert_eq!(finding.passed(), expected, "{node}");
         };
         let mut unreachable = linux("a");

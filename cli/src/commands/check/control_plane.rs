@@ -3,21 +3,19 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use cli_core::cluster::Cluster;
 use cli_core::failure::{Exit, Failure, Outcome};
-use cli_core::kubernetes::Kubernetes;
-use cli_core::kubernetes::pod::{condition, container_statuses, is_active, is_ready};
+use cli_core::kubernetes::objects::{
+    ConfigMap, ObjectExt, ObjectMeta, Pod, StatefulSet, ValidatingWebhook, entry,
+};
+use cli_core::kubernetes::{Kubernetes, node, path, pod};
 use cli_core::util::http_client::exchange_over;
-use cli_core::util::json::ValueExt;
 use http::Method;
 use jiff::Timestamp;
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::pods::{self, DENIAL_PREFIX};
+use super::pods::DENIAL_PREFIX;
 use super::{CheckId, Finding};
 use crate::claims::ControllerClaims;
 
@@ -38,23 +36,32 @@ pub(super) struct Installation {
     pub(super) changed_at: Timestamp,
 }
 
+/// The fields that mutating and validating webhook configurations have in common.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct WebhookConfiguration {
+    metadata: ObjectMeta,
+    pub(super) webhooks: Vec<ValidatingWebhook>,
+}
+
 /// Checks the installation. Returns `None` if there is none.
 pub(super) async fn findings(
     kubernetes: &Kubernetes,
     namespace: &str,
 ) -> Outcome<Option<Installation>> {
     let set = format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/maille-controller");
-    let Some(set) = kubernetes.get(&set).await? else {
+    let Some(set) = kubernetes.get_as::<StatefulSet>(&set).await? else {
         return Ok(None);
     };
     let pods = format!(
         "/api/v1/namespaces/{namespace}/pods?labelSelector=app.kubernetes.io%2Fname%3Dmaille-controller"
     );
-    let pods = kubernetes.list(&pods).await;
+    let pods = kubernetes.list_as::<Pod>(&pods).await;
     let webhooks = webhooks(kubernetes, namespace).await;
     let existing = webhooks.iter().flatten();
-    let existing = existing.filter_map(|(_, webhook)| webhook.as_ref());
-    let changed_at = last_change(pods.iter().flatten().chain(existing).chain([&set]));
+    let existing = existing.filter_map(|(_, webhook)| Some(&webhook.as_ref()?.metadata));
+    let objects = pods.iter().flatten().map(|pod| &pod.metadata);
+    let changed_at = last_change(objects.chain(existing).chain([&set.metadata]));
     let running = match pods {
         Ok(pods) => {
             let mut finding = running(
@@ -88,15 +95,15 @@ pub(super) async fn findings(
 async fn why_not_a_member(
     kubernetes: &Kubernetes,
     namespace: &str,
-    pods: &[Value],
+    pods: &[Pod],
 ) -> Option<String> {
-    if pods.iter().any(is_ready) {
+    if pods.iter().any(pod::is_ready) {
         return None;
     }
     let name = pods
         .iter()
-        .find(|pod| pod["status"]["phase"] == "Running")?["metadata"]["name"]
-        .text();
+        .find(|pod| pod::phase(pod) == Some("Running"))?
+        .name();
     let request = async {
         let stream = kubernetes
             .port(namespace, name, xds_api::ports::CONTROLLER_HEALTH)
@@ -117,29 +124,27 @@ async fn why_not_a_member(
 }
 
 /// Returns when any of the objects was last created or written, ignoring status updates.
-fn last_change<'a>(objects: impl Iterator<Item = &'a Value>) -> Timestamp {
-    let times = objects.flat_map(|object| {
-        let metadata = &object["metadata"];
-        let writes = metadata["managedFields"].items();
-        let writes = writes.filter(|write| write["subresource"] != "status");
-        let written = writes.map(|write| &write["time"]);
-        written.chain([&metadata["creationTimestamp"]])
+fn last_change<'a>(objects: impl Iterator<Item = &'a ObjectMeta>) -> Timestamp {
+    let times = objects.flat_map(|metadata| {
+        let writes = metadata.managed_fields.iter().flatten();
+        let writes = writes.filter(|write| write.subresource.as_deref() != Some("status"));
+        let written = writes.flat_map(|write| &write.time);
+        written.chain(&metadata.creation_timestamp)
     });
-    let times = times.filter_map(|time| time.as_str()?.parse().ok());
-    times.max().unwrap_or_default()
+    times.map(|time| time.0).max().unwrap_or_default()
 }
 
 /// Returns the unready nodes of unready pods. Skips nodes that the user may not read.
-async fn unready_nodes(kubernetes: &Kubernetes, pods: &[Value]) -> BTreeSet<String> {
+async fn unready_nodes(kubernetes: &Kubernetes, pods: &[Pod]) -> BTreeSet<String> {
     let mut lost = BTreeSet::new();
-    for pod in pods.iter().filter(|pod| !is_ready(pod)) {
-        let name = pod["spec"]["nodeName"].text();
+    for pod in pods.iter().filter(|pod| !pod::is_ready(pod)) {
+        let name = pod::node_name(pod).unwrap_or_default();
         if name.is_empty() || lost.contains(name) {
             continue;
         }
-        let node = kubernetes.get(&format!("/api/v1/nodes/{name}")).await;
+        let node = kubernetes.get_as(&format!("/api/v1/nodes/{name}")).await;
         if let Ok(Some(node)) = node
-            && !is_ready(&node)
+            && !node::is_ready(&node)
         {
             lost.insert(name.to_owned());
         }
@@ -150,7 +155,7 @@ async fn unready_nodes(kubernetes: &Kubernetes, pods: &[Value]) -> BTreeSet<Stri
 /// Reads the controllers' configuration.
 pub(super) async fn configuration(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Value> {
     let found = config_map(kubernetes, namespace).await?;
-    let text = found["data"]["controller.yaml"].as_str();
+    let text = entry(&found.data, "controller.yaml");
     let parsed = text.and_then(|text| serde_saphyr::from_str(text).ok());
     parsed.ok_or_else(|| {
         let message = format!("ConfigMap {namespace}/maille-config is missing or invalid");
@@ -158,26 +163,28 @@ pub(super) async fn configuration(kubernetes: &Kubernetes, namespace: &str) -> O
     })
 }
 
-/// Reads the chart's `injector.excludedNamespaces`. Charts before 0.5.0 do not record them.
+/// Reads the chart's `injector.excludedNamespaces`.
 pub(super) async fn excluded_namespaces(
     kubernetes: &Kubernetes,
     namespace: &str,
 ) -> BTreeSet<String> {
     let found = config_map(kubernetes, namespace).await.unwrap_or_default();
-    let names = found["metadata"]["annotations"]["maille.dev/excluded-namespaces"].text();
+    let names = found
+        .annotation("maille.dev/excluded-namespaces")
+        .unwrap_or_default();
     names.split_whitespace().map(str::to_owned).collect()
 }
 
-async fn config_map(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Value> {
+async fn config_map(kubernetes: &Kubernetes, namespace: &str) -> Outcome<ConfigMap> {
     let path = format!("/api/v1/namespaces/{namespace}/configmaps/maille-config");
-    Ok(kubernetes.get(&path).await?.unwrap_or_default())
+    Ok(kubernetes.get_as(&path).await?.unwrap_or_default())
 }
 
 /// Returns the expected webhook configurations, each with the installed object, if any.
 async fn webhooks(
     kubernetes: &Kubernetes,
     namespace: &str,
-) -> Outcome<Vec<(&'static str, Option<Value>)>> {
+) -> Outcome<Vec<(&'static str, Option<WebhookConfiguration>)>> {
     let mut found = Vec::new();
     for path in expected_webhooks(&config_map(kubernetes, namespace).await?) {
         found.push((path, get_webhook(kubernetes, path).await?));
@@ -185,27 +192,31 @@ async fn webhooks(
     Ok(found)
 }
 
-pub(super) async fn get_webhook(kubernetes: &Kubernetes, path: &str) -> Outcome<Option<Value>> {
+pub(super) async fn get_webhook(
+    kubernetes: &Kubernetes,
+    path: &str,
+) -> Outcome<Option<WebhookConfiguration>> {
     let url = format!("/apis/admissionregistration.k8s.io/v1/{path}");
-    kubernetes.get(&url).await
+    kubernetes.get_as(&url).await
 }
 
 /// Returns the expected webhooks. The validator is always installed, and the injector is optional.
-fn expected_webhooks(config_map: &Value) -> Vec<&'static str> {
-    match config_map["metadata"]["annotations"][HAS_INJECTOR].as_str() {
+fn expected_webhooks(config_map: &ConfigMap) -> Vec<&'static str> {
+    match config_map.annotation(HAS_INJECTOR) {
         Some("false") => vec![VALIDATOR],
         _ => vec![INJECTOR, VALIDATOR],
     }
 }
 
 fn running(
-    set: &Value,
-    pods: &[Value],
+    set: &StatefulSet,
+    pods: &[Pod],
     unready_nodes: &BTreeSet<String>,
     claims: &ControllerClaims,
 ) -> Finding {
-    let replicas = set["spec"]["replicas"].as_u64().unwrap_or(1);
-    let ready = pods.iter().filter(|pod| is_ready(pod)).count() as u64;
+    let replicas = set.spec.as_ref().and_then(|spec| spec.replicas);
+    let replicas = usize::try_from(replicas.unwrap_or(1)).unwrap_or_default();
+    let ready = pods.iter().filter(|pod| pod::is_ready(pod)).count();
     let remedy = |pod: &str, message: &str| claims.remedy(pod, message, ready > replicas / 2);
     let waiting = pods
         .iter()
@@ -236,17 +247,22 @@ fn running(
 
 /// Returns the remedy for a rolling update that unready pods of an earlier revision hold up. An
 /// updated controller deletes most of them itself, but Kubernetes does not always start one.
-fn stuck_update(set: &Value, pods: &[Value], unready_nodes: &BTreeSet<String>) -> Option<String> {
-    let revision = set["status"]["updateRevision"].as_str()?;
+fn stuck_update(
+    set: &StatefulSet,
+    pods: &[Pod],
+    unready_nodes: &BTreeSet<String>,
+) -> Option<String> {
+    let revision = set.status.as_ref()?.update_revision.as_deref()?;
     let stuck = pods.iter().filter(|pod| {
-        let is_outdated = pod["metadata"]["labels"]["controller-revision-hash"] != revision;
+        let is_outdated = pod.label("controller-revision-hash") != Some(revision);
         // The controller of a lost node may still run.
-        let is_lost = unready_nodes.contains(pod["spec"]["nodeName"].text());
-        is_outdated && is_active(pod) && !is_ready(pod) && !is_lost
+        let is_lost = unready_nodes.contains(pod::node_name(pod).unwrap_or_default());
+        is_outdated && pod::is_active(pod) && !pod::is_ready(pod) && !is_lost
     });
-    let names = Vec::from_iter(stuck.map(|pod| pod["metadata"]["name"].text()));
-    let mut volumes = set["spec"]["template"]["spec"]["volumes"].items();
-    let is_in_memory = volumes.any(|one| one["name"] == "data" && one["emptyDir"].is_object());
+    let names = Vec::from_iter(stuck.map(Pod::name));
+    let template = set.spec.iter().flat_map(|spec| &spec.template.spec);
+    let mut volumes = template.flat_map(|spec| &spec.volumes).flatten();
+    let is_in_memory = volumes.any(|one| one.name == "data" && one.empty_dir.is_some());
     let caution = if is_in_memory {
         ", which discards their state in `storage.memory`"
     } else {
@@ -255,46 +271,40 @@ fn stuck_update(set: &Value, pods: &[Value], unready_nodes: &BTreeSet<String>) -
     (!names.is_empty()).then(|| {
         format!(
             "outdated pods hold up the update; if that lasts, run `kubectl -n {} delete pod {}`{caution}",
-            set["metadata"]["namespace"].text(),
+            set.namespace(),
             names.join(" ")
         )
     })
 }
 
 /// Returns whether all pods run the current revision. One is always down during a rolling update.
-fn is_rolled_out(set: &Value) -> bool {
-    let status = &set["status"];
-    let observed = status["observedGeneration"].as_u64() >= set["metadata"]["generation"].as_u64();
-    observed && status["currentRevision"] == status["updateRevision"]
+fn is_rolled_out(set: &StatefulSet) -> bool {
+    let status = set.status.clone().unwrap_or_default();
+    status.observed_generation >= set.metadata.generation
+        && status.current_revision == status.update_revision
 }
 
 /// Returns why a pod is not ready, or `None` if it is. `remedy` may explain the scheduler's
 /// message.
 fn why_not_ready(
-    pod: &Value,
+    pod: &Pod,
     unready_nodes: &BTreeSet<String>,
     remedy: impl Fn(&str, &str) -> Option<String>,
 ) -> Option<String> {
-    if is_ready(pod) {
+    if pod::is_ready(pod) {
         return None;
     }
-    let name = pod["metadata"]["name"].text();
-    let node = pod["spec"]["nodeName"].text();
+    let name = pod.name();
+    let node = pod::node_name(pod).unwrap_or_default();
     if unready_nodes.contains(node) {
         return Some(format!(
             "{name}: its node {node} is not ready; restore the node, or, if it is permanently lost, run `kubectl delete node {node}` to reschedule the pod, and then this check again"
         ));
     }
-    let scheduled = condition(pod, "PodScheduled").filter(|item| item["status"] == "False");
-    let blocked = container_statuses(pod).find_map(|container| {
-        let waiting = &container["state"]["waiting"];
-        let reason = waiting["reason"].as_str()?;
-        let is_normal = ["PodInitializing", "ContainerCreating"].contains(&reason);
-        let message = waiting["message"].text();
-        (!is_normal).then(|| format!("{reason} {message}"))
-    });
+    let scheduled = pod::condition(pod, "PodScheduled").filter(|item| item.status == "False");
+    let blocked = pod::container_statuses(pod).find_map(pod::start_error);
     let unscheduled = || {
-        let message = scheduled?["message"].as_str()?;
+        let message = scheduled?.message.as_deref()?;
         Some(remedy(name, message).unwrap_or_else(|| message.to_owned()))
     };
     let reason = blocked.or_else(unscheduled);
@@ -303,16 +313,10 @@ fn why_not_ready(
 }
 
 /// Checks that the webhooks exist and have the CA bundle that the API server needs to call them.
-fn registered(webhooks: &[(&'static str, Option<Value>)]) -> Finding {
-    let is_complete = |webhook: &Option<Value>| {
-        let items = webhook
-            .as_ref()
-            .and_then(|item| item["webhooks"].as_array());
-        items.is_some_and(|items| {
-            items
-                .iter()
-                .all(|item| item["clientConfig"]["caBundle"].is_string())
-        })
+fn registered(webhooks: &[(&'static str, Option<WebhookConfiguration>)]) -> Finding {
+    let is_complete = |webhook: &Option<WebhookConfiguration>| {
+        let items = webhook.as_ref().map_or(&[][..], |found| &found.webhooks);
+        !items.is_empty() && items.iter().all(|it| it.client_config.ca_bundle.is_some())
     };
     let missing = webhooks.iter().filter(|(_, webhook)| !is_complete(webhook));
     let missing: Vec<String> = missing.map(|(path, _)| (*path).to_owned()).collect();
@@ -376,17 +380,17 @@ pub(super) async fn check_roots(
         Err(status) => return Ok(Finding::from_status(CheckId::RootsSpread, &status)),
     };
     let mut bundles = Vec::new();
-    for (path, webhook) in webhooks(kubernetes, namespace).await? {
-        for item in webhook.unwrap_or_default()["webhooks"].items() {
-            let bundle = item["clientConfig"]["caBundle"].text();
-            let pem = STANDARD.decode(bundle).unwrap_or_default();
-            bundles.push((path.to_owned(), pem));
+    for (location, webhook) in webhooks(kubernetes, namespace).await? {
+        for item in webhook.unwrap_or_default().webhooks {
+            let pem = item.client_config.ca_bundle.unwrap_or_default().0;
+            bundles.push((location.to_owned(), pem));
         }
     }
     let maps = "configmaps?fieldSelector=metadata.name%3Dmaille-roots";
-    for map in kubernetes.list(&pods::path("/api/v1", only, maps)).await? {
-        let pem = map["data"]["roots.pem"].text();
-        let location = map["metadata"]["namespace"].text();
+    let maps: Vec<ConfigMap> = kubernetes.list_as(&path("/api/v1", only, maps)).await?;
+    for map in maps {
+        let pem = entry(&map.data, "roots.pem").unwrap_or_default();
+        let location = map.namespace();
         bundles.push((format!("configmap/maille-roots in {location}"), pem.into()));
     }
     Ok(compare_roots(&roots, &bundles))
@@ -394,11 +398,8 @@ pub(super) async fn check_roots(
 
 fn compare_roots(roots: &BTreeSet<Vec<u8>>, bundles: &[(String, Vec<u8>)]) -> Finding {
     let certificates = |pem: &[u8]| -> BTreeSet<Vec<u8>> {
-        let items = CertificateDer::pem_slice_iter(pem);
-        items
-            .filter_map(Result::ok)
-            .map(|item| item.to_vec())
-            .collect()
+        let parsed = xds_api::runtime::pem::parse_certificates(pem).unwrap_or_default();
+        parsed.iter().map(|der| der.to_vec()).collect()
     };
     let old = bundles
         .iter()
@@ -420,6 +421,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::commands::check::testing::{typed, typed_list};
 
     fn pod(name: &str, status: Value) -> Value {
         json!({"metadata": {"name": name}, "status": status})
@@ -436,7 +438,12 @@ mod tests {
         let check = |replicas: u64, pods: &[Value], passed: bool, words: &str| {
             let set = json!({"spec": {"replicas": replicas}});
             let lost = BTreeSet::from(["gone".to_owned()]);
-            let finding = running(&set, pods, &lost, &ControllerClaims::default());
+            let finding = running(
+                &typed(&set),
+                &typed_list(pods),
+                &lost,
+                &ControllerClaims::default(),
+            );
             assert_eq!(finding.passed(), passed);
             assert!(finding.detail.contains(words), "{}", finding.detail);
         };
@@ -485,6 +492,8 @@ mod tests {
             at("c-1", "old", "True"),
             at("c-2", "new", "False"),
         ];
+        let set = typed(&set);
+        let pods = typed_list(&pods);
         let remedy = stuck_update(&set, &pods, &BTreeSet::new()).unwrap_or_default();
         assert!(
             remedy.ends_with("`kubectl -n mesh delete pod c-0`"),
@@ -501,9 +510,12 @@ mod tests {
             "managedFields": [write("03", "scale"), write("04", "status")],
         }});
         let pod = json!({"metadata": {"creationTimestamp": "2026-12-19T02:00:00Z"}});
-        let found = last_change([&set, &pod].into_iter());
+        let found = last_change([&set, &pod].map(|it| typed(&it["metadata"])).iter());
         assert_eq!(found.to_string(), "2026-12-19T03:00:00Z");
-        assert_eq!(last_change([&json!({})].into_iter()), Timestamp::UNIX_EPOCH);
+        assert_eq!(
+            last_change([ObjectMeta::default()].iter()),
+            Timestamp::UNIX_EPOCH
+        );
     }
 
     #[test]
@@ -517,8 +529,8 @@ mod tests {
             let set =
                 json!({"metadata": {"generation": 2}, "spec": {"replicas": 1}, "status": status});
             let finding = running(
-                &set,
-                std::slice::from_ref(&pod),
+                &typed(&set),
+                &[typed(&pod)],
                 &BTreeSet::new(),
                 &ControllerClaims::default(),
             );
@@ -540,18 +552,21 @@ mod tests {
                 items.find(|item| item["metadata"]["name"] == name)
             };
             let config_map = named("maille-config").expect("the chart has a ConfigMap");
-            assert_eq!(expected_webhooks(config_map), webhooks);
+            assert_eq!(expected_webhooks(&typed(config_map)), webhooks);
             assert_eq!(named("maille-injector").is_some(), enabled);
         }
     }
 
     #[test]
     fn a_webhook_without_a_bundle_cannot_be_called() {
-        let webhook =
-            |bundle: Value| Some(json!({"webhooks": [{"clientConfig": {"caBundle": bundle}}]}));
-        assert!(registered(&[("a", webhook(json!("x")))]).passed());
+        let webhook = |bundle: Value| {
+            Some(typed(
+                &json!({"webhooks": [{"clientConfig": {"caBundle": bundle}}]}),
+            ))
+        };
+        assert!(registered(&[("a", webhook(json!("eA==")))]).passed());
         for invalid in [None, webhook(Value::Null)] {
-            let finding = registered(&[("a", webhook(json!("x"))), ("b", invalid)]);
+            let finding = registered(&[("a", webhook(json!("eA=="))), ("b", invalid)]);
             assert!(
                 !finding.passed() && finding.detail.starts_with("b: "),
                 "{finding:?}"

@@ -1,9 +1,9 @@
 //! The result of one check.
 
 use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::kubernetes::MalformedObject;
 use cli_core::printer::truncated_list;
 use tonic::{Code, Status};
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::{CheckId, Scope};
 
@@ -69,40 +69,23 @@ impl Finding {
         result.unwrap_or_else(|failure| Finding::from_failure(id, &failure))
     }
 
-    /// Reports a failed query. A missing permission is no fault of the mesh; any other error is.
+    /// Reports a failed query. A missing permission or an object that cannot be parsed is no
+    /// fault of the mesh; any other error is.
     pub(super) fn from_failure(id: CheckId, failure: &Failure) -> Finding {
-        Finding::unknown(id, &one_line(failure)).failing_if(failure.exit() != Exit::Denied)
+        let is_unknown =
+            failure.exit() == Exit::Denied || failure.is_caused_by::<MalformedObject>();
+        Finding::unknown(id, &one_line(failure)).failing_if(!is_unknown)
     }
 
     /// Reports a failed call to a controller.
     pub(super) fn from_status(id: CheckId, status: &Status) -> Finding {
-        match status.code() {
-            Code::Unimplemented => Finding::unknown(id, "the controller is too old; upgrade it"),
-            code => {
-                Finding::unknown(id, status.message()).failing_if(code != Code::PermissionDenied)
-            }
-        }
+        Finding::unknown(id, status.message()).failing_if(status.code() != Code::PermissionDenied)
     }
 
     /// Turns a failure into a warning.
     pub(super) fn or_warning(mut self) -> Finding {
         if self.is_failed() {
             self.verdict = Verdict::Warning;
-        }
-        self
-    }
-
-    /// Turns a failure into a warning while the mesh's feature level is below
-    /// [`PROTECTION_LEVEL`], so that an upgrade alone fails no script.
-    pub(super) fn or_warning_until_finalized(self, level: u32) -> Finding {
-        self.or_warning_below(PROTECTION_LEVEL, level)
-    }
-
-    /// The same for a check that fails from the feature level `first`.
-    pub(super) fn or_warning_below(mut self, first: u32, level: u32) -> Finding {
-        if self.is_failed() && level < first {
-            self.detail += "; this check fails once the upgrade is finalized";
-            return self.or_warning();
         }
         self
     }
@@ -179,13 +162,23 @@ mod tests {
         assert_eq!(denied.detail, expected);
         assert_eq!(for_exit(Exit::Unreachable).verdict, Verdict::Failed);
         for (code, expected) in [
-            (Code::Unimplemented, Verdict::Unknown),
+            (Code::Unimplemented, Verdict::Failed),
             (Code::PermissionDenied, Verdict::Unknown),
             (Code::Unavailable, Verdict::Failed),
         ] {
             let finding = Finding::from_status(ID, &Status::new(code, ""));
             assert_eq!(finding.verdict, expected, "{code}");
         }
+    }
+
+    #[test]
+    fn a_malformed_object_makes_a_check_unknown() {
+        let error = serde_json::from_str::<bool>("1").expect_err("a number is no boolean");
+        let failure = Failure::failed("cannot parse").caused_by(MalformedObject::from(error));
+        assert_eq!(
+            Finding::from_failure(ID, &failure).verdict,
+            Verdict::Unknown
+        );
     }
 
     #[test]

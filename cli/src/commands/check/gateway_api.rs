@@ -2,6 +2,7 @@
 
 use cli_core::failure::Outcome;
 use cli_core::kubernetes::Kubernetes;
+use cli_core::kubernetes::objects::{CustomResourceDefinition, ObjectExt};
 use cli_core::util::json::ValueExt;
 use serde_json::Value;
 
@@ -17,7 +18,7 @@ const GRANTS: &str = "referencegrants";
 const LINKERD_LABEL: &str = "linkerd.io/control-plane-ns";
 
 /// A resource name, with its installed CRD, if any.
-type InstalledCrd = (String, Option<Value>);
+type InstalledCrd = (String, Option<CustomResourceDefinition>);
 
 pub(super) async fn finding(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Finding> {
     let (mut names, versions) = supported(namespace)?;
@@ -26,7 +27,7 @@ pub(super) async fn finding(kubernetes: &Kubernetes, namespace: &str) -> Outcome
     for name in names {
         let path =
             format!("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/{name}.{GROUP}");
-        let found = kubernetes.get(&path).await?;
+        let found = kubernetes.get_as(&path).await?;
         kinds.push((name, found));
     }
     Ok(evaluate(&kinds, &versions))
@@ -60,17 +61,15 @@ fn evaluate(kinds: &[InstalledCrd], versions: &[String]) -> Finding {
     let (mut good, mut unsupported) = (Vec::new(), Vec::new());
     for (name, found) in kinds {
         let Some(found) = found else { continue };
-        let items = found["spec"]["versions"].items();
-        let served = items.filter(|version| version["served"] == true);
-        let served: Vec<&str> = served.filter_map(|item| item["name"].as_str()).collect();
+        let served = found.spec.versions.iter().filter(|version| version.served);
+        let served: Vec<&str> = served.map(|version| version.name.as_str()).collect();
         match versions.iter().find(|item| served.contains(&item.as_str())) {
             Some(version) => good.push(format!("{name} {version}")),
             None => unsupported.push(format!("{name} (served as {})", served.join(", "))),
         }
     }
-    let release =
-        &http_routes["metadata"]["annotations"]["gateway.networking.k8s.io/bundle-version"];
-    let release = release.as_str().unwrap_or("unknown version");
+    let release = http_routes.annotation("gateway.networking.k8s.io/bundle-version");
+    let release = release.unwrap_or("unknown version");
     let good = format!("Gateway API is installed ({release}): {}", good.join(", "));
     if let Some(warning) = linkerd_warning(kinds).filter(|_| unsupported.is_empty()) {
         return Finding::failed(ID, format!("{good}; {warning}")).or_warning();
@@ -84,7 +83,7 @@ fn evaluate(kinds: &[InstalledCrd], versions: &[String]) -> Finding {
 
 /// Returns a warning if Linkerd installed any of the CRDs, with the command that preserves them.
 fn linkerd_warning(kinds: &[InstalledCrd]) -> Option<String> {
-    let is_linkerd = |found: &Value| found["metadata"]["labels"].get(LINKERD_LABEL).is_some();
+    let is_linkerd = |found: &CustomResourceDefinition| found.label(LINKERD_LABEL).is_some();
     let owned = kinds
         .iter()
         .filter(|(_, found)| found.as_ref().is_some_and(is_linkerd));
@@ -106,6 +105,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::commands::check::testing::typed;
 
     fn check(kinds: &[(&str, &[(&str, bool)])], is_ok: bool, words: &str) {
         let (_, versions) = supported("maille-system").unwrap();
@@ -115,7 +115,7 @@ mod tests {
             let versions = served.collect::<Vec<_>>();
             (
                 (*name).to_owned(),
-                Some(json!({"spec": {"versions": versions}})),
+                Some(typed(&json!({"spec": {"versions": versions}}))),
             )
         });
         let finding = evaluate(&kinds.collect::<Vec<_>>(), &versions);
@@ -155,7 +155,7 @@ mod tests {
         let kind = |labels: Value| {
             let versions = json!([{"name": "v1", "served": true}]);
             let found = json!({"metadata": {"labels": labels}, "spec": {"versions": versions}});
-            [(HTTP_ROUTES.to_owned(), Some(found))]
+            [(HTTP_ROUTES.to_owned(), Some(typed(&found)))]
         };
         assert!(!evaluate(&kind(json!({"a": "b"})), &versions).is_warning());
         let finding = evaluate(&kind(json!({LINKERD_LABEL: "linkerd"})), &versions);

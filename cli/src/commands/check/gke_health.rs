@@ -6,12 +6,14 @@
 use std::collections::BTreeSet;
 
 use cli_core::failure::Outcome;
-use cli_core::kubernetes::{Kubernetes, pod};
+use cli_core::kubernetes::objects::{
+    Ingress, IntOrString, ObjectExt, Pod, Service, ServicePort, find_named,
+};
+use cli_core::kubernetes::{Kubernetes, path, pod, service};
 use cli_core::util::json::ValueExt;
-use serde_json::{Value, json};
-use xds_api::network_policy::{named_port, selects};
+use serde::Deserialize;
+use serde_json::Value;
 
-use super::pods::path;
 use super::{CheckId, Finding};
 
 const GKE_API: &str = "/apis/cloud.google.com/v1";
@@ -34,31 +36,25 @@ pub(super) async fn finding(
     if kubernetes.get(GKE_API).await?.is_none() {
         return Ok(None);
     }
-    let mut ingresses = kubernetes
-        .list(&path("/apis/networking.k8s.io/v1", only, "ingresses"))
-        .await?;
+    let mut ingresses = kubernetes.list_in::<Ingress>(only).await?;
     ingresses.retain(is_served_by_gke);
     if ingresses.is_empty() {
         return Ok(None);
     }
-    let namespaces = ingresses
-        .iter()
-        .map(|it| it["metadata"]["namespace"].text());
+    let namespaces = ingresses.iter().map(Ingress::namespace);
     let mut offenders = BTreeSet::new();
     for namespace in namespaces.collect::<BTreeSet<_>>() {
         let scope = Some(namespace);
         let objects = NamespaceObjects {
-            services: kubernetes.list(&path("/api/v1", scope, "services")).await?,
-            pods: kubernetes.list(&path("/api/v1", scope, "pods")).await?,
+            services: kubernetes.list_in(scope).await?,
+            pods: kubernetes.list_in(scope).await?,
             configs: kubernetes
                 .list(&path(GKE_API, scope, "backendconfigs"))
                 .await?,
         };
-        let local = ingresses
-            .iter()
-            .filter(|it| it["metadata"]["namespace"] == namespace);
-        for backend in local.flat_map(backends) {
-            let (name, hidden) = (backend["name"].text(), objects.hidden_setting(backend));
+        let local = ingresses.iter().filter(|it| it.namespace() == namespace);
+        for (name, port) in local.flat_map(service::ingress_backends) {
+            let hidden = objects.hidden_setting(name, &port);
             offenders.extend(hidden.map(|it| format!("{namespace}/{name} ({it})")));
         }
     }
@@ -73,53 +69,39 @@ pub(super) async fn finding(
     )))
 }
 
-fn is_served_by_gke(ingress: &Value) -> bool {
-    match ingress["metadata"]["annotations"]["kubernetes.io/ingress.class"].as_str() {
+fn is_served_by_gke(ingress: &Ingress) -> bool {
+    match ingress.annotation("kubernetes.io/ingress.class") {
         Some(class) => matches!(class, "gce" | "gce-internal" | "gce-regional-external"),
-        None => ingress["spec"]["ingressClassName"].is_null(),
+        None => ingress
+            .spec
+            .iter()
+            .all(|it| it.ingress_class_name.is_none()),
     }
-}
-
-/// Returns an Ingress's references to Service ports.
-fn backends(ingress: &Value) -> impl Iterator<Item = &Value> {
-    let rules = ingress["spec"]["rules"].items();
-    let paths = rules.flat_map(|rule| rule["http"]["paths"].items());
-    let backends = paths.map(|path| &path["backend"]);
-    backends
-        .chain([&ingress["spec"]["defaultBackend"]])
-        .filter_map(|it| it.get("service"))
 }
 
 /// The objects of one namespace from which GKE derives health checks.
 struct NamespaceObjects {
-    services: Vec<Value>,
-    pods: Vec<Value>,
+    services: Vec<Service>,
+    pods: Vec<Pod>,
     configs: Vec<Value>,
 }
 
 impl NamespaceObjects {
     /// Returns the host or path that GKE would use if the backend's probes were not rewritten.
-    fn hidden_setting(&self, backend: &Value) -> Option<String> {
-        let service = find_named(&self.services, &backend["name"])?;
-        let port =
-            service["spec"]["ports"]
-                .items()
-                .find(|port| match backend["port"].get("name") {
-                    Some(name) => port["name"] == *name,
-                    None => port["port"] == backend["port"]["number"],
-                })?;
+    fn hidden_setting(&self, name: &str, port: &IntOrString) -> Option<String> {
+        let service = find_named(&self.services, name)?;
+        let port = service::ports(service).find(|it| service::is_port(it, port))?;
         let config = self.config(service, port).unwrap_or(&Value::Null);
         let has_path = config["spec"]["healthCheck"]["requestPath"].is_string();
         let protocols = PROTOCOL_ANNOTATIONS
             .iter()
             .find_map(|key| json_annotation(service, key));
-        let is_tls =
-            protocols.is_some_and(|it| matches!(it[port["name"].text()].text(), "HTTPS" | "HTTP2"));
-        let labels = service["spec"].get("selector")?;
-        let selector = json!({"matchLabels": labels});
+        let port_name = port.name.as_deref().unwrap_or_default();
+        let is_tls = protocols.is_some_and(|it| matches!(it[port_name].text(), "HTTPS" | "HTTP2"));
+        let target = port.target_port.as_ref()?;
         let pods = self.pods.iter().filter(|it| pod::is_active(it));
-        let mut pods = pods.filter(|it| selects(&selector, &it["metadata"]["labels"]));
-        let probe = pods.find_map(|it| original_probe(it, &port["targetPort"], is_tls))?;
+        let mut pods = pods.filter(|it| service::selects(service, it));
+        let probe = pods.find_map(|it| original_probe(it, target, is_tls))?;
         if let Some(host) = probe["httpHeaders"][0]["value"].as_str() {
             return Some(format!("Host: {host}"));
         }
@@ -127,48 +109,45 @@ impl NamespaceObjects {
         (!has_path && path != "/").then(|| path.to_owned())
     }
 
-    fn config(&self, service: &Value, port: &Value) -> Option<&Value> {
+    fn config(&self, service: &Service, port: &ServicePort) -> Option<&Value> {
         let names = CONFIG_ANNOTATIONS
             .iter()
             .find_map(|key| json_annotation(service, key))?;
-        let by_name = names["ports"].get(port["name"].text());
-        let by_number = names["ports"].get(port["port"].to_string());
-        find_named(
-            &self.configs,
-            by_name.or(by_number).unwrap_or(&names["default"]),
-        )
+        let by_name = names["ports"].get(port.name.as_deref().unwrap_or_default());
+        let by_number = names["ports"].get(port.port.to_string());
+        let name = by_name.or(by_number).unwrap_or(&names["default"]);
+        self.configs
+            .iter()
+            .find(|it| it["metadata"]["name"] == *name)
     }
 }
 
 /// Returns the original `httpGet` of a rewritten readiness probe that GKE would use for `port`.
-fn original_probe(pod: &Value, port: &Value, is_tls: bool) -> Option<Value> {
+fn original_probe(pod: &Pod, port: &IntOrString, is_tls: bool) -> Option<Value> {
     let original = json_annotation(pod, "maille.dev/original")?;
-    let number = |port: &Value| port.as_u64().or_else(|| named_port(pod, port.as_str()?));
-    let port = number(port)?;
-    pod["spec"]["containers"].items().find_map(|container| {
-        let probe = &original["probes"][container["name"].text()]["readinessProbe"]["httpGet"];
+    let port = pod::resolve_port(pod, port)?;
+    pod::app_containers(pod).find_map(|container| {
+        let probe = &original["probes"][&container.name]["readinessProbe"]["httpGet"];
+        let probed = IntOrString::deserialize(&probe["port"]).ok()?;
         // GKE ignores a probe of an undeclared port, and one with other headers than `Host`.
-        let is_usable = number(&probe["port"]) == Some(port)
+        let is_usable = pod::resolve_port(pod, &probed) == Some(port)
             && (probe["scheme"] == "HTTPS") == is_tls
-            && container["ports"]
-                .items()
-                .any(|it| it["containerPort"] == port)
+            && pod::declared_ports(container).any(|declared| declared == port)
             && probe["httpHeaders"].items().all(|it| it["name"] == "Host");
         is_usable.then(|| probe.clone())
     })
 }
 
-fn find_named<'a>(objects: &'a [Value], name: &Value) -> Option<&'a Value> {
-    objects.iter().find(|it| it["metadata"]["name"] == *name)
-}
-
-fn json_annotation(object: &Value, key: &str) -> Option<Value> {
-    serde_json::from_str(object["metadata"]["annotations"][key].as_str()?).ok()
+fn json_annotation(object: &impl ObjectExt, key: &str) -> Option<Value> {
+    serde_json::from_str(object.annotation(key)?).ok()
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::commands::check::testing::typed;
 
     #[track_caller]
     fn check(probe: &Value, health_check: &Value, protocol: &str, expected: Option<&str>) {
@@ -188,12 +167,12 @@ mod tests {
         });
         let config = json!({"metadata": {"name": "web"}, "spec": {"healthCheck": health_check}});
         let objects = NamespaceObjects {
-            services: vec![service],
-            pods: vec![pod],
+            services: vec![typed(&service)],
+            pods: vec![typed(&pod)],
             configs: vec![config],
         };
-        let backend = json!({"name": "web", "port": {"name": "main"}});
-        assert_eq!(objects.hidden_setting(&backend).as_deref(), expected);
+        let port = IntOrString::String("main".to_owned());
+        assert_eq!(objects.hidden_setting("web", &port).as_deref(), expected);
     }
 
     #[test]

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use cli_core::cluster::{Client, Cluster};
 use cli_core::failure::Outcome;
 use cli_core::kubernetes::Kubernetes;
-use serde_json::Value;
+use cli_core::kubernetes::objects::{Namespace, ObjectExt};
+use cli_core::util::json::ValueExt;
 use xds_api::maille::v1 as api;
 
 use super::{CheckId, Finding};
@@ -19,7 +20,7 @@ pub(super) async fn finding(
     cluster: &Cluster,
     only: Option<&str>,
 ) -> Outcome<Option<Finding>> {
-    // Older controllers do not know the kind, and other checks report unreachable ones.
+    // Other checks report unreachable controllers.
     if get_all(cluster, "Peering")
         .await
         .unwrap_or_default()
@@ -27,21 +28,12 @@ pub(super) async fn finding(
     {
         return Ok(None);
     }
-    let field = |object: &Value, name: &str| {
-        object["metadata"][name]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned()
-    };
-    let namespaces = kubernetes.list("/api/v1/namespaces").await?;
-    let namespaces: BTreeSet<String> = namespaces.iter().map(|it| field(it, "name")).collect();
+    let namespaces = kubernetes.list_in::<Namespace>(None).await?;
+    let namespaces: BTreeSet<&str> = namespaces.iter().map(Namespace::name).collect();
     let published = kubernetes.list(PUBLISHED).await?;
-    let published = published
-        .iter()
-        .map(|it| format!("{}/{}", field(it, "namespace"), field(it, "name")));
-    let published: BTreeSet<String> = published.collect();
+    let published: BTreeSet<String> = published.iter().map(ValueExt::qualified_name).collect();
     let imports = get_all(cluster, "ServiceImport").await?.into_iter();
-    let imports = imports.filter(|it| namespaces.contains(&it.namespace));
+    let imports = imports.filter(|it| namespaces.contains(it.namespace.as_str()));
     let imports = imports.filter(|import| only.is_none_or(|only| import.namespace == only));
     let names = imports.map(|it| format!("{}/{}", it.namespace, it.name));
     Ok(Some(Finding::from_offenders(

@@ -4,8 +4,8 @@
 use cli_core::failure::Outcome;
 use cli_core::kubernetes::Kubernetes;
 use cli_core::util::json::ValueExt;
+use controller_ingress::{CONTROLLER_NAME, class_of};
 use serde_json::Value;
-use xds_api::ingress::{CONTROLLER_NAME, class_of};
 
 use super::refusals::last_events;
 use super::{CheckId, Finding};
@@ -33,12 +33,9 @@ pub(super) async fn finding(
         let event = events.get(ingress["metadata"]["uid"].text());
         class_of(ingress, &classes).is_some_and(|found| !found.is_shared)
             && (ingress["status"]["loadBalancer"]["ingress"][0].is_null()
-                || event.is_some_and(|it| it["reason"] == "Refused"))
+                || event.is_some_and(|it| it.reason.as_deref() == Some("Refused")))
     });
-    let names = unserved.map(|ingress| {
-        let field = |name: &str| ingress["metadata"][name].as_str().unwrap_or_default();
-        format!("{}/{}", field("namespace"), field("name"))
-    });
+    let names = unserved.map(Value::qualified_name);
     Ok(Some(Finding::from_offenders(
         CheckId::IngressesServed,
         &names.collect::<Vec<_>>(),

@@ -19,7 +19,6 @@ use cli_core::util::retry::{poll_until, try_poll_until};
 use jiff::Timestamp;
 use tonic::Status;
 use xds_api::generated::maille::v1 as api;
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::finding::{add_unknown, list_first};
 use super::{CheckId, Finding, POLL_INTERVAL, Scope};
@@ -28,10 +27,6 @@ use survey::Survey;
 
 /// A new member writes its record and its issuing certificate within a second or two.
 const MEMBER_INFO_TIMEOUT: Duration = Duration::from_secs(5);
-/// What a mesh lacks until it reaches [`PROTECTION_LEVEL`].
-const PENDING_PROTECTIONS: &str = "; these protections begin at finalization: `routedBackends`, \
-    Envoy's stricter checks of tokens, paths and headers, the corrected `auth-url` and blocks of \
-    Ingresses, and waiting for peered meshes";
 
 /// Runs the checks. `namespace` limits those of users' objects and proxies.
 pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<Finding> {
@@ -68,7 +63,7 @@ pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<
     };
     let services = services(cluster, namespace).await;
     let [enforced, restricted, working, holding, finalization] =
-        enforcement::findings(cluster, namespace, first.status.feature_level).await;
+        enforcement::findings(cluster, namespace).await;
     let replicated = [
         rollout(&first.status),
         backups::finding(&survey, now),
@@ -85,11 +80,10 @@ pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<
     checks.extend(replicated.map(|finding| finding.unknown_if(survey.staleness())));
     checks.push(match survey.staleness() {
         Some(reason) => Finding::unknown(CheckId::PeersCurrent, reason),
-        None => peers::finding(cluster, first.status.feature_level).await,
+        None => peers::finding(cluster).await,
     });
-    let level = first.status.feature_level;
     checks.push(replicas::finding(cluster, namespace).await);
-    checks.extend(proxies::findings(cluster, namespace, authority.ok().as_ref(), level, now).await);
+    checks.extend(proxies::findings(cluster, namespace, authority.ok().as_ref(), now).await);
     checks
 }
 
@@ -149,14 +143,19 @@ fn rollout(status: &api::StatusResponse) -> Finding {
 /// The rollback window closes by itself, so it is a warning unless the operator holds the level.
 fn upgrade(survey: &Survey) -> Finding {
     const ID: CheckId = CheckId::UpgradeFinalized;
+    let mut controllers = survey.controllers.iter();
+    if let Some(refusing) = controllers.find(|one| !one.health.level_error.is_empty()) {
+        let detail = format!(
+            "{} serves no proxies: {}",
+            refusing.name, refusing.health.level_error
+        );
+        return Finding::new(ID, false, String::new(), detail);
+    }
     let Some(view) = UpgradeView::new(survey.controllers.iter().map(|one| &one.status)) else {
-        return Finding::unknown(ID, "the controller is too old; upgrade it");
+        return Finding::unknown(ID, "no controller reported the state of the upgrade");
     };
     let is_settled = matches!(view.phase, UpgradePhase::Finalized | UpgradePhase::Held);
-    let mut detail = view.describe();
-    if view.begins_level(PROTECTION_LEVEL) {
-        detail += PENDING_PROTECTIONS;
-    }
+    let detail = view.describe();
     Finding::new(ID, is_settled, detail.clone(), detail).or_warning()
 }
 

@@ -1,8 +1,10 @@
 //! Finds NetworkPolicies that block sidecars, and those that the mesh port leads past.
+//!
+//! The controllers share the evaluation of policies, which takes its objects as JSON.
 
-use cli_core::kubernetes::pod;
+use cli_core::kubernetes::objects::Pod;
 use cli_core::util::json::ValueExt;
-use serde_json::Value;
+use serde_json::{Value, json};
 use xds_api::application_ports::REDIRECTED_PORTS_ANNOTATION;
 use xds_api::network_policy::{CutOff, Direction, Isolation};
 use xds_api::port_set::PortSet;
@@ -25,7 +27,7 @@ pub(super) enum MtlsPort {
 }
 
 impl MtlsPort {
-    /// Parses the field of a controller's status, which is empty before 0.4.0.
+    /// Parses the field of a controller's status.
     pub(super) fn from_status(name: &str) -> Self {
         match name {
             "PreferMesh" => Self::PreferMesh,
@@ -37,7 +39,8 @@ impl MtlsPort {
 }
 
 /// Runs the checks of the meshed pods.
-pub(super) fn check_meshed(policies: &[Value], meshed: &[&Value], port: MtlsPort) -> [Finding; 3] {
+pub(super) fn check_meshed(policies: &[Value], meshed: &[&Pod], port: MtlsPort) -> [Finding; 3] {
+    let meshed = &Vec::from_iter(meshed.iter().map(|pod| json!(pod)));
     [
         blocked(policies, meshed, port),
         opened(policies, meshed, port),
@@ -46,7 +49,8 @@ pub(super) fn check_meshed(policies: &[Value], meshed: &[&Value], port: MtlsPort
 }
 
 /// Checks for policies that would block these pods if they had sidecars.
-pub(super) fn check_unmeshed(policies: &[Value], pods: &[&Value]) -> Finding {
+pub(super) fn check_unmeshed(policies: &[Value], pods: &[&Pod]) -> Finding {
+    let pods = Vec::from_iter(pods.iter().map(|pod| json!(pod)));
     let mut offenders = Vec::new();
     let for_some = pods.iter().flat_map(|pod| {
         [Direction::Ingress, Direction::Egress].map(|direction| {
@@ -61,7 +65,7 @@ pub(super) fn check_unmeshed(policies: &[Value], pods: &[&Value]) -> Finding {
     });
     let for_all = pods.iter().flat_map(|pod| blocked_ports(policies, pod));
     for (policy, traffic) in for_all.chain(for_some.flatten()) {
-        let entry = format!("{} ({traffic})", pod::name(policy));
+        let entry = format!("{} ({traffic})", policy.qualified_name());
         if !offenders.contains(&entry) {
             offenders.push(entry);
         }
@@ -77,11 +81,11 @@ pub(super) fn check_unmeshed(policies: &[Value], pods: &[&Value]) -> Finding {
     .or_warning()
 }
 
-fn blocked(policies: &[Value], meshed: &[&Value], port: MtlsPort) -> Finding {
+fn blocked(policies: &[Value], meshed: &[Value], port: MtlsPort) -> Finding {
     let on_mesh_port = meshed.iter().flat_map(|pod| {
         blocked_ports(policies, pod).map(|(policy, traffic)| {
             let policy = policy["metadata"]["name"].text();
-            format!("{} ({traffic}, by {policy})", pod::name(pod))
+            format!("{} ({traffic}, by {policy})", pod.qualified_name())
         })
     });
     let advice = format!(
@@ -104,12 +108,15 @@ fn blocked(policies: &[Value], meshed: &[&Value], port: MtlsPort) -> Finding {
 }
 
 /// Only warns if the blocked peers may be ones that do not need the port.
-fn cut_off(policies: &[Value], meshed: &[&Value], is_direct: bool, advice: &str) -> Finding {
+fn cut_off(policies: &[Value], meshed: &[Value], is_direct: bool, advice: &str) -> Finding {
     let found = meshed.iter().filter_map(|pod| {
         // A gateway has no redirected ports, but dials those of others.
         let redirected = redirected_ports(pod).or_else(|| is_gateway(pod).then(PortSet::default));
         let found = CutOff::find(policies, pod, redirected.as_ref().filter(|_| is_direct))?;
-        Some((format!("{} ({found})", pod::name(pod)), found.is_certain()))
+        Some((
+            format!("{} ({found})", pod.qualified_name()),
+            found.is_certain(),
+        ))
     });
     let (offenders, certain): (Vec<String>, Vec<bool>) = found.unzip();
     let finding = Finding::from_offenders(CheckId::MeshPortOpen, &offenders, NOT_BLOCKED, advice);
@@ -137,12 +144,12 @@ fn blocked_ports<'a>(
     })
 }
 
-fn opened(policies: &[Value], meshed: &[&Value], port: MtlsPort) -> Finding {
+fn opened(policies: &[Value], meshed: &[Value], port: MtlsPort) -> Finding {
     let closed_ports = |pod: &Value| {
         let closed = redirected_ports(pod).filter(|_| port == MtlsPort::Application);
         closed.unwrap_or_default()
     };
-    let by_ingress = |pod: &&Value| {
+    let by_ingress = |pod: &Value| {
         let closed = closed_ports(pod);
         let open = PortSet::all().without(&closed);
         let isolation = Isolation::of(policies, pod, Direction::Ingress)?;
@@ -154,17 +161,17 @@ fn opened(policies: &[Value], meshed: &[&Value], port: MtlsPort) -> Finding {
             (_, true) => return None,
         };
         let policy = policy["metadata"]["name"].text();
-        Some(format!("{} (by {policy}: {ports})", pod::name(pod)))
+        Some(format!("{} (by {policy}: {ports})", pod.qualified_name()))
     };
-    let has_open_port = |pod: &&Value| !is_gateway(pod) && closed_ports(pod) != PortSet::all();
+    let has_open_port = |pod: &Value| !is_gateway(pod) && closed_ports(pod) != PortSet::all();
     let leads_anywhere = meshed.iter().any(has_open_port);
-    let by_egress = |pod: &&Value| {
+    let by_egress = |pod: &Value| {
         let isolation =
             Isolation::of(policies, pod, Direction::Egress).filter(|_| leads_anywhere)?;
         let policy = isolation.opened_by_mesh_port()?.0["metadata"]["name"].text();
         Some(format!(
             "{} (by {policy}: other ports of its servers)",
-            pod::name(pod)
+            pod.qualified_name()
         ))
     };
     let offenders = meshed
@@ -181,11 +188,11 @@ fn opened(policies: &[Value], meshed: &[&Value], port: MtlsPort) -> Finding {
     .or_warning()
 }
 
-fn outdated(meshed: &[&Value], port: MtlsPort) -> Finding {
-    let is_outdated = |pod: &&&Value| {
+fn outdated(meshed: &[Value], port: MtlsPort) -> Finding {
+    let is_outdated = |pod: &&Value| {
         port != MtlsPort::Mesh && redirected_ports(pod).is_none() && !is_gateway(pod)
     };
-    let offenders = meshed.iter().filter(is_outdated).map(|pod| pod::name(pod));
+    let offenders = meshed.iter().filter(is_outdated).map(Value::qualified_name);
     let finding = Finding::from_offenders(
         CheckId::ApplicationPorts,
         &offenders.collect::<Vec<_>>(),
@@ -210,9 +217,10 @@ fn is_gateway(pod: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use std::slice::from_ref;
 
     use super::*;
+    use crate::commands::check::testing::typed;
 
     #[test]
     fn a_policy_that_blocks_the_mesh_port_is_reported() {
@@ -223,7 +231,7 @@ mod tests {
         let check = |specs: &[Value], expected: &str| {
             let policy = |spec: &Value| json!({"metadata": {"namespace": "shop", "name": "p"}, "spec": spec});
             let policies: Vec<Value> = specs.iter().map(policy).collect();
-            let finding = blocked(&policies, &[&pod], MtlsPort::Mesh);
+            let finding = blocked(&policies, from_ref(&pod), MtlsPort::Mesh);
             assert_eq!(
                 finding.passed(),
                 expected.is_empty(),
@@ -281,7 +289,7 @@ mod tests {
         let verdicts = |port, allowed: u16, redirected| {
             let spec = json!({"podSelector": {}, "ingress": [{"ports": [{"port": allowed}]}]});
             let policy = json!({"metadata": {"namespace": "shop", "name": "p"}, "spec": spec});
-            let [blocked, opened, _] = check_meshed(&[policy], &[&pod(redirected)], port);
+            let [blocked, opened, _] = check_meshed(&[policy], &[&typed(&pod(redirected))], port);
             [blocked.verdict, opened.verdict]
         };
         use Verdict::{Failed, Ok, Warning};
@@ -312,13 +320,15 @@ mod tests {
         let egress = json!([{"ports": [{"port": 5432}, {"port": 4743}]}]);
         let spec = json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": egress});
         let policies = [json!({"metadata": {"namespace": "shop", "name": "p"}, "spec": spec})];
-        assert!(opened(&policies, &[&pod], MtlsPort::Mesh).is_warning());
-        assert!(!opened(&policies, &[&pod], MtlsPort::Application).is_warning());
+        assert!(opened(&policies, from_ref(&pod), MtlsPort::Mesh).is_warning());
+        assert!(!opened(&policies, from_ref(&pod), MtlsPort::Application).is_warning());
     }
 
     #[test]
     fn the_preflight_check_reports_each_policy_once() {
-        let pod = |namespace: &str| json!({"metadata": {"namespace": namespace, "name": "web-1"}});
+        let pod = |namespace: &str| {
+            typed(&json!({"metadata": {"namespace": namespace, "name": "web-1"}}))
+        };
         let deny =
             json!({"metadata": {"namespace": "shop", "name": "deny"}, "spec": {"podSelector": {}}});
         let (one, two, other) = (pod("shop"), pod("shop"), pod("bank"));

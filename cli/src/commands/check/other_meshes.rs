@@ -15,12 +15,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cli_core::cluster::{Client, Cluster};
 use cli_core::failure::Outcome;
-use cli_core::kubernetes::{Kubernetes, pod};
+use cli_core::kubernetes::objects::{ConfigMap, Namespace, ObjectExt, Pod, entry};
+use cli_core::kubernetes::{Kubernetes, path, pod};
 use cli_core::util::json::ValueExt;
 use serde_json::Value;
 use xds_api::maille::v1 as api;
 
-use super::pods::path;
 use super::{CheckId, Finding, one_line};
 use crate::commands::migrate::linkerd::translate_cluster;
 use istio::IstioPolicies;
@@ -54,7 +54,7 @@ pub(super) async fn finding(
     cluster: &Cluster,
     only: Option<&str>,
 ) -> Option<Finding> {
-    // An error cannot fail the check, because the feature level is then unknown.
+    // Most clusters have no such policy, so a failed query does not fail the check.
     let result = examine(kubernetes, cluster, only).await;
     result.unwrap_or_else(|failure| Some(Finding::unknown(ID, &one_line(&failure))))
 }
@@ -64,8 +64,8 @@ async fn examine(
     cluster: &Cluster,
     only: Option<&str>,
 ) -> Outcome<Option<Finding>> {
-    let pods = kubernetes.list(&path("/api/v1", only, "pods")).await?;
-    let namespaces = kubernetes.list("/api/v1/namespaces").await?;
+    let pods = kubernetes.list_in::<Pod>(only).await?;
+    let namespaces = kubernetes.list_in::<Namespace>(None).await?;
     let mut policies = read_policies(kubernetes, only).await?;
     if policies.linkerd.values.is_empty() && select(&policies, &pods, &namespaces).is_empty() {
         return Ok(None);
@@ -78,7 +78,7 @@ async fn examine(
     }
     let gap = compared.err().map(|it| one_line(&it));
     Ok(Some(match read_protections(cluster, &selected).await {
-        Ok((found, level)) => evaluate(&selected, &found, gap).or_warning_until_finalized(level),
+        Ok(found) => evaluate(&selected, &found, gap),
         Err(status) => Finding::from_status(ID, &status).or_warning(),
     }))
 }
@@ -119,7 +119,7 @@ async fn read_policies(kubernetes: &Kubernetes, only: Option<&str>) -> Outcome<F
         policies.linkerd = LinkerdPolicies {
             servers: list(group, "servers").await?,
             egress_networks: list(group, "egressnetworks").await?,
-            values: parse_configs(&kubernetes.list(LINKERD_CONFIG).await?, "values"),
+            values: parse_configs(&kubernetes.list_as(LINKERD_CONFIG).await?, "values"),
             ..LinkerdPolicies::default()
         };
     }
@@ -128,34 +128,34 @@ async fn read_policies(kubernetes: &Kubernetes, only: Option<&str>) -> Outcome<F
             authorization: list(group, "authorizationpolicies").await?,
             peer: list(group, "peerauthentications").await?,
             request: list(group, "requestauthentications").await?,
-            mesh_configs: parse_configs(&kubernetes.list(ISTIO_CONFIGS).await?, "mesh"),
-            services: kubernetes.list(&path("/api/v1", only, "services")).await?,
+            mesh_configs: parse_configs(&kubernetes.list_as(ISTIO_CONFIGS).await?, "mesh"),
+            services: kubernetes.list_in(only).await?,
         };
     }
     Ok(policies)
 }
 
 /// Parses the YAML under `key` in each ConfigMap that has it.
-fn parse_configs(config_maps: &[Value], key: &str) -> Vec<Value> {
-    let texts = config_maps.iter().filter_map(|it| it["data"][key].as_str());
+fn parse_configs(config_maps: &[ConfigMap], key: &str) -> Vec<Value> {
+    let texts = config_maps.iter().filter_map(|it| entry(&it.data, key));
     let nodes = texts.filter_map(|text| xds_api::yaml::parse_one(text).ok());
     nodes.map(|node| node.to_json()).collect()
 }
 
-/// Returns the protection of the pods, and the feature level.
+/// Returns the protection of the pods.
 async fn read_protections(
     cluster: &Cluster,
     selected: &[SelectedPod<'_>],
-) -> Result<(Protections, u32), tonic::Status> {
+) -> Result<Protections, tonic::Status> {
     let mut by_namespace: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (pod, _) in selected {
-        let name = pod.object["metadata"]["name"].text().to_owned();
+        let name = pod.object.name().to_owned();
         by_namespace
             .entry(pod.namespace_name())
             .or_default()
             .push(name);
     }
-    let (mut protections, mut level) = (Protections::new(), 0);
+    let mut protections = Protections::new();
     for (namespace, names) in by_namespace {
         for workloads in names.chunks(WORKLOADS_PER_CALL) {
             let request = api::ProtectionsRequest {
@@ -164,30 +164,25 @@ async fn read_protections(
             };
             let call = async |mut client: Client| client.protections(request.clone()).await;
             let response = cluster.call(call).await?.into_inner();
-            level = response.feature_level;
             let found = response.workloads.into_iter();
             protections.extend(found.map(|it| (format!("{namespace}/{}", it.name), it)));
         }
     }
-    Ok((protections, level))
+    Ok(protections)
 }
 
 /// Returns the meshed pods that a policy selects. A pod without a node has no traffic yet.
 fn select<'a>(
     policies: &ForeignPolicies,
-    pods: &'a [Value],
-    namespaces: &'a [Value],
+    pods: &'a [Pod],
+    namespaces: &'a [Namespace],
 ) -> Vec<SelectedPod<'a>> {
-    let by_name = namespaces
-        .iter()
-        .map(|it| (it["metadata"]["name"].text(), it));
-    let namespaces: BTreeMap<&str, &Value> = by_name.collect();
-    let is_meshed = |it: &&Value| {
-        pod::is_injected(it) && pod::is_active(it) && it["spec"]["nodeName"].is_string()
-    };
+    let by_name = namespaces.iter().map(|it| (it.name(), it));
+    let namespaces: BTreeMap<&str, &Namespace> = by_name.collect();
+    let is_meshed =
+        |it: &&Pod| pod::is_injected(it) && pod::is_active(it) && pod::node_name(it).is_some();
     let selected = pods.iter().filter(is_meshed).filter_map(|object| {
-        let namespace = namespaces.get(object["metadata"]["namespace"].text());
-        let namespace = namespace.copied().unwrap_or(&Value::Null);
+        let namespace = namespaces.get(object.namespace()).copied();
         let pod = MeshedPod { object, namespace };
         let mut requirements = policies.linkerd.requirements(pod);
         requirements.extend(policies.istio.requirements(pod));
@@ -206,7 +201,7 @@ fn evaluate(
     let mut dropped: BTreeMap<(&str, &str), BTreeSet<String>> = BTreeMap::new();
     let mut admits_others = false;
     for (pod, requirements) in selected {
-        let name = pod::name(pod.object);
+        let name = pod.object.qualified_name();
         let Some(protection) = protections.get(&name) else {
             gap = Some(format!("the controllers do not know the pod {name} yet"));
             continue;

@@ -7,23 +7,22 @@ use std::collections::BTreeSet;
 
 use cli_core::cluster::Cluster;
 use cli_core::failure::Outcome;
-use cli_core::kubernetes::Kubernetes;
-use cli_core::util::json::ValueExt;
-use serde_json::Value;
+use cli_core::kubernetes::objects::{
+    APIService, CustomResourceDefinition, ObjectExt, Pod, Service, ServicePort,
+};
+use cli_core::kubernetes::{Kubernetes, pod, service};
 use tonic::Status;
 use xds_api::generated::maille::v1 as api;
 
+use super::control_plane::WebhookConfiguration;
 use super::{CheckId, Finding};
 
-/// Resources that make the API server call a Service: webhooks, CRD conversions, APIServices.
-const API_SERVER_CALLOUTS: [&str; 4] = [
+const WEBHOOKS: [&str; 2] = [
     "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations",
     "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
-    "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
-    "/apis/apiregistration.k8s.io/v1/apiservices",
 ];
 /// The Service port that the API server calls by default.
-const DEFAULT_PORT: u64 = 443;
+const DEFAULT_PORT: i32 = 443;
 /// The pod annotation that holds the redirect arguments for the CNI plugin.
 const REDIRECT_ANNOTATION: &str = "maille.dev/redirection";
 /// The label of a gateway's pods.
@@ -38,19 +37,27 @@ const PORTS_PER_CALL: usize = 500;
 struct CalledPort {
     namespace: String,
     service: String,
-    port: u64,
+    port: i32,
     caller: &'static str,
 }
 
 impl CalledPort {
-    /// Creates a port of `service`, an object with `name` and `namespace` fields.
-    fn new(service: &Value, port: u64, caller: &'static str) -> Option<CalledPort> {
-        Some(CalledPort {
-            namespace: service["namespace"].as_str()?.to_owned(),
-            service: service["name"].as_str()?.to_owned(),
-            port,
+    fn new(service: &Service, port: &ServicePort, caller: &'static str) -> CalledPort {
+        CalledPort {
+            namespace: service.namespace().to_owned(),
+            service: service.name().to_owned(),
+            port: port.port,
             caller,
-        })
+        }
+    }
+
+    fn by_api_server(namespace: String, service: String, port: Option<i32>) -> CalledPort {
+        CalledPort {
+            namespace,
+            service,
+            port: port.unwrap_or(DEFAULT_PORT),
+            caller: "by the API server",
+        }
     }
 
     fn target(&self) -> api::NamedPort {
@@ -74,16 +81,15 @@ pub(super) async fn finding(
         Err(status) => return Ok(Finding::from_status(CheckId::PlaintextAllowed, &status)),
     }
     let mut calls = BTreeSet::new();
-    for path in API_SERVER_CALLOUTS {
-        calls.extend(
-            kubernetes
-                .list(path)
-                .await?
-                .iter()
-                .flat_map(api_server_ports),
-        );
+    for path in WEBHOOKS {
+        let configurations = kubernetes.list_as(path).await?;
+        calls.extend(configurations.into_iter().flat_map(webhook_ports));
     }
-    let services = kubernetes.list("/api/v1/services").await?;
+    let kinds = kubernetes.list_in(None).await?;
+    calls.extend(kinds.into_iter().filter_map(conversion_port));
+    let apis = kubernetes.list_in(None).await?;
+    calls.extend(apis.into_iter().filter_map(aggregated_port));
+    let services = kubernetes.list_in::<Service>(None).await?;
     calls.extend(services.iter().flat_map(external_ports));
     let (balanced, gap) = load_balancers::called_ports(kubernetes, &services).await;
     calls.extend(balanced);
@@ -105,8 +111,8 @@ pub(super) async fn finding(
             "/api/v1/namespaces/{}/pods/{}",
             call.namespace, endpoint.name
         );
-        let pod = kubernetes.get(&pod).await?.unwrap_or_default();
-        if !is_skipped(&pod, endpoint.port.into()) {
+        let pod = kubernetes.get_as::<Pod>(&pod).await?.unwrap_or_default();
+        if !is_skipped(&pod, endpoint.port) {
             rejected.push(format!(
                 "{}/{} (pod port {}, called {})",
                 call.namespace, call.service, endpoint.port, call.caller
@@ -149,66 +155,80 @@ fn evaluate(rejected: &[String]) -> Finding {
     .or_warning()
 }
 
-/// Returns the ports that the API server calls for a webhook configuration, CRD or APIService.
-fn api_server_ports(object: &Value) -> Vec<CalledPort> {
-    let spec = &object["spec"];
-    let webhooks = object["webhooks"].items();
-    let webhooks = webhooks.chain([&spec["conversion"]["webhook"]]);
-    let services = webhooks.map(|webhook| &webhook["clientConfig"]["service"]);
-    let services = services.chain([&spec["service"]]);
-    let calls = services.filter_map(|service| {
-        let port = service["port"].as_u64().unwrap_or(DEFAULT_PORT);
-        CalledPort::new(service, port, "by the API server")
+fn webhook_ports(configuration: WebhookConfiguration) -> impl Iterator<Item = CalledPort> {
+    let webhooks = configuration.webhooks.into_iter();
+    let services = webhooks.filter_map(|webhook| webhook.client_config.service);
+    services.map(|it| CalledPort::by_api_server(it.namespace, it.name, it.port))
+}
+
+fn conversion_port(kind: CustomResourceDefinition) -> Option<CalledPort> {
+    let called = kind.spec.conversion?.webhook?.client_config?.service?;
+    Some(CalledPort::by_api_server(
+        called.namespace,
+        called.name,
+        called.port,
+    ))
+}
+
+fn aggregated_port(api: APIService) -> Option<CalledPort> {
+    let called = api.spec?.service?;
+    Some(CalledPort::by_api_server(
+        called.namespace?,
+        called.name?,
+        called.port,
+    ))
+}
+
+/// Returns the ports of a Service with a load balancer, node ports or external IPs.
+fn external_ports(service: &Service) -> Vec<CalledPort> {
+    let is_exposed = service.spec.as_ref().is_some_and(|spec| {
+        matches!(spec.type_.as_deref(), Some("LoadBalancer" | "NodePort"))
+            || spec
+                .external_ips
+                .as_ref()
+                .is_some_and(|ips| !ips.is_empty())
     });
+    if !is_exposed || is_gateway(service) {
+        return Vec::new();
+    }
+    let calls = service::ports(service).map(|port| CalledPort::new(service, port, "from outside"));
     calls.collect()
 }
 
-/// Returns the ports of a Service with a load balancer, node ports or external IPs. A gateway's
-/// listeners are exempt from strict mTLS.
-fn external_ports(service: &Value) -> Vec<CalledPort> {
-    let spec = &service["spec"];
-    let is_exposed = matches!(spec["type"].as_str(), Some("LoadBalancer" | "NodePort"))
-        || spec["externalIPs"][0].is_string();
-    let ports = spec["ports"]
-        .as_array()
-        .filter(|_| is_exposed && spec["selector"][GATEWAY_LABEL].is_null());
-    let calls = ports.into_iter().flatten().filter_map(|port| {
-        let port = port["port"].as_u64()?;
-        CalledPort::new(&service["metadata"], port, "from outside")
-    });
-    calls.collect()
+/// A gateway's listeners are exempt from strict mTLS.
+fn is_gateway(service: &Service) -> bool {
+    service::selected_label(service, GATEWAY_LABEL).is_some()
 }
 
 /// Returns whether a port bypasses the sidecar. The injector has already merged all the sources of
 /// this setting into the redirect arguments.
-pub(super) fn is_skipped(pod: &Value, port: u64) -> bool {
-    let cni_annotation = pod["metadata"]["annotations"][REDIRECT_ANNOTATION].as_str();
-    let inits = pod["spec"]["initContainers"].items();
-    let arguments = inits.flat_map(|one| one["args"].items());
-    let arguments = arguments.filter_map(Value::as_str);
+pub(super) fn is_skipped(pod: &Pod, port: u32) -> bool {
+    let cni_annotation = pod.annotation(REDIRECT_ANNOTATION);
+    let arguments = pod::init_containers(pod).flat_map(|one| &one.args);
+    let arguments = arguments.flatten().map(String::as_str);
     let arguments = arguments.chain(cni_annotation.unwrap_or_default().split(' '));
     let covers = |range: &str| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
-        let bounds = (first.parse::<u64>(), last.parse::<u64>());
+        let bounds = (first.parse::<u32>(), last.parse::<u32>());
         matches!(bounds, (Ok(first), Ok(last)) if (first..=last).contains(&port))
     };
     let skipped = arguments.filter_map(|one| one.strip_prefix(SKIP_INBOUND_FLAG));
     // The node daemon keeps the arguments of its pods.
-    let annotated = pod["metadata"]["annotations"]["config.maille.dev/skip-inbound-ports"].as_str();
-    let mut skipped =
-        skipped.chain(annotated.filter(|_| cli_core::kubernetes::pod::enrolment(pod).is_some()));
+    let annotated = pod.annotation("config.maille.dev/skip-inbound-ports");
+    let mut skipped = skipped.chain(annotated.filter(|_| pod::enrolment(pod).is_some()));
     skipped.any(|ranges| ranges.split(',').any(covers))
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+    use crate::commands::check::testing::typed;
 
     #[test]
     fn finds_ports_called_by_the_api_server_and_external_clients() {
-        let check = |found: Vec<CalledPort>, expected: &[(&str, u64)]| {
+        let check = |found: Vec<CalledPort>, expected: &[(&str, i32)]| {
             let found = found.iter().map(|one| (one.service.as_str(), one.port));
             assert_eq!(found.collect::<Vec<_>>(), expected);
         };
@@ -219,16 +239,24 @@ mod tests {
         let webhooks = json!({"webhooks": [
             client(service("a")), client(other), {"clientConfig": {"url": "https://example.com"}},
         ]});
-        check(api_server_ports(&webhooks), &[("a", 443), ("b", 9443)]);
+        check(
+            webhook_ports(typed(&webhooks)).collect(),
+            &[("a", 443), ("b", 9443)],
+        );
         let conversion = json!({"strategy": "Webhook", "webhook": client(service("a"))});
         let kind = json!({"spec": {"conversion": conversion}});
-        check(api_server_ports(&kind), &[("a", 443)]);
+        check(Vec::from_iter(conversion_port(typed(&kind))), &[("a", 443)]);
         let plain = json!({"spec": {"conversion": {"strategy": "None"}}});
-        check(api_server_ports(&plain), &[]);
+        check(Vec::from_iter(conversion_port(typed(&plain))), &[]);
         let aggregated = json!({"spec": {"group": "metrics.k8s.io", "service": service("a")}});
-        check(api_server_ports(&aggregated), &[("a", 443)]);
-        check(api_server_ports(&json!({"spec": {"group": "apps"}})), &[]);
+        check(
+            Vec::from_iter(aggregated_port(typed(&aggregated))),
+            &[("a", 443)],
+        );
+        let local = json!({"spec": {"group": "apps"}});
+        check(Vec::from_iter(aggregated_port(typed(&local))), &[]);
 
+        let external_ports = |service: &Value| external_ports(&typed(service));
         let with_type = |kind: &str| json!({"metadata": service("a"), "spec": {"type": kind, "ports": [{"port": 80, "nodePort": 30080}]}});
         check(external_ports(&with_type("LoadBalancer")), &[("a", 80)]);
         check(external_ports(&with_type("NodePort")), &[("a", 80)]);
@@ -251,7 +279,7 @@ mod tests {
             let cni_annotation =
                 json!({"metadata": {"annotations": {REDIRECT_ANNOTATION: arguments.join(" ")}}});
             for pod in [by_pod, cni_annotation] {
-                assert_eq!(is_skipped(&pod, 8443), expected, "{pod}");
+                assert_eq!(is_skipped(&typed(&pod), 8443), expected, "{pod}");
             }
         };
         check("--skip-inbound-ports=22,8443", true);

@@ -5,15 +5,16 @@ mod readiness;
 mod node;
 mod scrapers;
 
+use std::collections::BTreeMap;
+
 use cli_core::cluster::Cluster;
 use cli_core::failure::{Failure, Outcome};
-use cli_core::kubernetes::Kubernetes;
-use cli_core::kubernetes::pod::enrolment;
-use cli_core::kubernetes::pod::{can_have_sidecar, containers, is_active, is_injected, name};
-use cli_core::util::json::ValueExt;
+use cli_core::kubernetes::objects::{Container, Namespace, ObjectExt, Pod, find_named};
+use cli_core::kubernetes::pod::{can_have_sidecar, containers, enrolment, is_active, is_injected};
+use cli_core::kubernetes::{Kubernetes, path};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use jiff::Timestamp;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use xds_api::maille::v1::StatusRequest;
 
@@ -50,34 +51,20 @@ pub(super) struct ProxyCheck<'a> {
 /// Decides which pods should have a sidecar.
 struct InjectionPolicy<'a> {
     /// All but the excluded ones.
-    namespaces: &'a [Value],
+    namespaces: &'a [Namespace],
     keys: &'a [&'a str],
     only: Option<&'a str>,
 }
 
 impl InjectionPolicy<'_> {
-    /// Returns whether a pod, or a pod template, in `namespace` should have a sidecar.
-    fn should_inject(&self, namespace: &Value, pod: &Value) -> bool {
-        let mut namespaces = self.namespaces.iter();
-        let Some(namespace) = namespaces.find(|one| one["metadata"]["name"] == *namespace) else {
+    /// Returns whether a pod should have a sidecar.
+    fn should_inject(&self, pod: &Pod) -> bool {
+        let Some(namespace) = find_named(self.namespaces, pod.namespace()) else {
             return false;
         };
         let mode = inject_mode(pod, self.keys).or_else(|| inject_mode(namespace, self.keys));
         // Linkerd's `ingress` also requests a sidecar.
         matches!(mode, Some("enabled" | "ingress")) && can_have_sidecar(pod)
-    }
-
-    /// Returns the path that lists a resource in the namespaces being checked.
-    fn path(&self, group: &str, resource: &str) -> String {
-        path(group, self.only, resource)
-    }
-}
-
-/// Returns the path that lists a resource in one namespace, or in all.
-pub(super) fn path(group: &str, namespace: Option<&str>, resource: &str) -> String {
-    match namespace {
-        Some(namespace) => format!("{group}/namespaces/{namespace}/{resource}"),
-        None => format!("{group}/{resource}"),
     }
 }
 
@@ -90,7 +77,7 @@ async fn mtls_port(cluster: Option<&Cluster>) -> Option<MtlsPort> {
 
 pub(super) async fn findings(target: &ProxyCheck<'_>) -> Vec<Finding> {
     let (kubernetes, only) = (target.kubernetes, target.only);
-    let mut namespaces = kubernetes.list("/api/v1/namespaces").await;
+    let mut namespaces = kubernetes.list_in::<Namespace>(None).await;
     let existing = namespaces.as_deref().ok();
     let pods = match only
         .zip(existing)
@@ -98,7 +85,7 @@ pub(super) async fn findings(target: &ProxyCheck<'_>) -> Vec<Finding> {
     {
         Some(problem) => Err(Finding::failed(CheckId::PodsInjected, problem)),
         None => {
-            let pods = kubernetes.list(&path("/api/v1", only, "pods")).await;
+            let pods = kubernetes.list_in::<Pod>(only).await;
             pods.map_err(|failure| Finding::from_failure(CheckId::PodsInjected, &failure))
         }
     };
@@ -110,8 +97,8 @@ pub(super) async fn findings(target: &ProxyCheck<'_>) -> Vec<Finding> {
             return findings;
         }
     };
-    pods.retain(|pod| pod["metadata"]["namespace"] != target.control_plane && is_active(pod));
-    let meshed: Vec<&Value> = pods.iter().filter(|pod| is_injected(pod)).collect();
+    pods.retain(|pod| pod.namespace() != target.control_plane && is_active(pod));
+    let meshed: Vec<&Pod> = pods.iter().filter(|pod| is_injected(pod)).collect();
     let policies = path("/apis/networking.k8s.io/v1", only, "networkpolicies");
     let policies = kubernetes.list(&policies).await;
     let network = match (policies, mtls_port(target.cluster).await) {
@@ -127,9 +114,8 @@ pub(super) async fn findings(target: &ProxyCheck<'_>) -> Vec<Finding> {
         ]
         .map(|id| Finding::from_failure(id, &failure)),
     };
-    let services = path("/api/v1", only, "services");
     let scraped = match target.cluster {
-        Some(cluster) => scrapers::finding(kubernetes, cluster, &meshed, &services).await,
+        Some(cluster) => scrapers::finding(kubernetes, cluster, &meshed, only).await,
         None => Ok(Finding::unknown(
             CheckId::ScrapePortsOpen,
             "no controller responded",
@@ -147,14 +133,11 @@ pub(super) async fn findings(target: &ProxyCheck<'_>) -> Vec<Finding> {
         (Ok(namespaces), Ok(configuration)) => {
             // A request for a sidecar has no effect there, and may be meant for another mesh.
             let excluded = excluded_namespaces(kubernetes, target.control_plane).await;
-            namespaces.retain(|one| !excluded.contains(one["metadata"]["name"].text()));
-            pods.retain(|pod| {
-                is_injected(pod) || !excluded.contains(pod["metadata"]["namespace"].text())
-            });
+            namespaces.retain(|one| !excluded.contains(one.name()));
+            pods.retain(|pod| is_injected(pod) || !excluded.contains(pod.namespace()));
             let settings = &configuration["injection"];
             findings.extend(injection(target, settings, namespaces, &pods).await);
-            let cluster = target.cluster;
-            findings.extend(node::findings(kubernetes, cluster, settings, namespaces, &pods).await);
+            findings.extend(node::findings(kubernetes, settings, namespaces, &pods).await);
         }
         (Err(failure), _) | (_, Err(failure)) => {
             findings.push(Finding::from_failure(CheckId::PodsInjected, failure));
@@ -168,8 +151,8 @@ pub(super) async fn findings(target: &ProxyCheck<'_>) -> Vec<Finding> {
 async fn injection(
     target: &ProxyCheck<'_>,
     settings: &Value,
-    namespaces: &[Value],
-    pods: &[Value],
+    namespaces: &[Namespace],
+    pods: &[Pod],
 ) -> [Finding; 4] {
     let (kubernetes, only) = (target.kubernetes, target.only);
     let keys: &[&str] = if settings["linkerdCompat"] == true {
@@ -182,13 +165,13 @@ async fn injection(
         keys,
         only,
     };
-    let is_checked = |one: &&Value| only.is_none_or(|only| one["metadata"]["name"] == only);
+    let is_checked = |one: &&Namespace| only.is_none_or(|only| one.name() == only);
     let validated = validate_namespaces(kubernetes, namespaces.iter().filter(is_checked)).await;
     // The API server admits every namespace while it cannot call the webhook.
     let unvalidated = (!target.webhooks_work).then_some("the webhooks may not be reachable");
     let image = settings["defaults"]["proxy-image"].as_str();
     let image = image.or_else(|| settings["proxyImage"].as_str());
-    let meshed: Vec<&Value> = pods.iter().filter(|pod| is_injected(pod)).collect();
+    let meshed: Vec<&Pod> = pods.iter().filter(|pod| is_injected(pod)).collect();
     let current = outdated_sidecars(&meshed, namespaces, image.unwrap_or_default());
     let admitted = admitted::finding(kubernetes, &injection).await;
     [
@@ -200,9 +183,8 @@ async fn injection(
 }
 
 /// Returns an error message if the namespace does not exist. It would otherwise look healthy.
-pub(super) fn namespace_error(only: &str, namespaces: &[Value]) -> Option<String> {
-    let names = namespaces.iter().map(|one| &one["metadata"]["name"]);
-    let names: Vec<&str> = names.filter_map(Value::as_str).collect();
+pub(super) fn namespace_error(only: &str, namespaces: &[Namespace]) -> Option<String> {
+    let names: Vec<&str> = namespaces.iter().map(Namespace::name).collect();
     if names.contains(&only) {
         return None;
     }
@@ -211,32 +193,28 @@ pub(super) fn namespace_error(only: &str, namespaces: &[Value]) -> Option<String
     Some(format!("namespace {only} not found{hint}"))
 }
 
-fn names<'a>(pods: impl Iterator<Item = &'a Value>) -> Vec<String> {
-    pods.map(name).collect()
+fn names<'a>(pods: impl Iterator<Item = &'a Pod>) -> Vec<String> {
+    pods.map(Pod::qualified_name).collect()
 }
 
 /// Returns the value of the first of `keys` that the object has as an annotation or label.
-fn inject_mode<'a>(object: &'a Value, keys: &[&str]) -> Option<&'a str> {
-    let metadata = &object["metadata"];
-    keys.iter().find_map(|key| {
-        let entries = ["annotations", "labels"].map(|field| metadata[field][key].as_str());
-        entries.into_iter().flatten().next()
-    })
+fn inject_mode<'a>(object: &'a impl ObjectExt, keys: &[&str]) -> Option<&'a str> {
+    keys.iter()
+        .find_map(|key| object.annotation(key).or(object.label(key)))
 }
 
 /// Finds namespaces whose labels or annotations would get their pods rejected or skipped, by
 /// submitting a copy of each to the webhook.
 async fn validate_namespaces<'a>(
     kubernetes: &Kubernetes,
-    namespaces: impl Iterator<Item = &'a Value>,
+    namespaces: impl Iterator<Item = &'a Namespace>,
 ) -> Outcome<Finding> {
     let probes = namespaces.filter_map(|one| Some((one, probe_namespace(one)?)));
     let probes = stream::iter(probes).map(async |(namespace, probe)| {
         let rejection = kubernetes
             .dry_run_rejection("/api/v1/namespaces", &probe)
             .await?;
-        let name = namespace["metadata"]["name"].text();
-        Ok::<_, Failure>(rejection.map(|text| (name, text)))
+        Ok::<_, Failure>(rejection.map(|text| (namespace.name(), text)))
     });
     let rejections: Vec<Option<(&str, String)>> =
         probes.buffered(CONCURRENCY).try_collect().await?;
@@ -257,19 +235,14 @@ async fn validate_namespaces<'a>(
 }
 
 /// Builds a namespace with the same injection labels and annotations, if there are any.
-fn probe_namespace(namespace: &Value) -> Option<Value> {
-    let entries = |field: &str| -> Map<String, Value> {
-        let all = namespace["metadata"][field]
-            .as_object()
-            .into_iter()
-            .flatten();
-        let relevant =
-            all.filter(|(name, _)| KEY_DOMAINS.iter().any(|domain| name.contains(domain)));
-        relevant
-            .map(|(name, value)| (name.clone(), value.clone()))
-            .collect()
+fn probe_namespace(namespace: &Namespace) -> Option<Value> {
+    let relevant = |entries: &Option<BTreeMap<String, String>>| {
+        let mut entries = entries.clone().unwrap_or_default();
+        entries.retain(|key, _| KEY_DOMAINS.iter().any(|domain| key.contains(domain)));
+        entries
     };
-    let (annotations, labels) = (entries("annotations"), entries("labels"));
+    let annotations = relevant(&namespace.metadata.annotations);
+    let labels = relevant(&namespace.metadata.labels);
     let has_entries = !(annotations.is_empty() && labels.is_empty());
     has_entries.then(|| {
         let metadata =
@@ -279,11 +252,9 @@ fn probe_namespace(namespace: &Value) -> Option<Value> {
 }
 
 /// Finds pods that were created before injection was enabled, or while no injector responded.
-fn missing_sidecars(injection: &InjectionPolicy<'_>, pods: &[Value]) -> Finding {
+fn missing_sidecars(injection: &InjectionPolicy<'_>, pods: &[Pod]) -> Finding {
     let failing = pods.iter().filter(|pod| {
-        !is_injected(pod)
-            && enrolment(pod).is_none()
-            && injection.should_inject(&pod["metadata"]["namespace"], pod)
+        !is_injected(pod) && enrolment(pod).is_none() && injection.should_inject(pod)
     });
     Finding::from_offenders(
         CheckId::PodsInjected,
@@ -294,25 +265,15 @@ fn missing_sidecars(injection: &InjectionPolicy<'_>, pods: &[Value]) -> Finding 
 }
 
 /// Finds sidecars whose image differs from the one that the injector would add.
-fn outdated_sidecars(meshed: &[&Value], namespaces: &[Value], image: &str) -> Finding {
-    let image_override = |object: &Value| {
-        let image = object["metadata"]["annotations"][IMAGE_ANNOTATION].as_str();
-        image.map(str::to_owned)
-    };
-    let expected = |pod: &Value| {
-        let pod_namespace = &pod["metadata"]["namespace"];
-        let namespace = namespaces
-            .iter()
-            .find(|one| one["metadata"]["name"] == *pod_namespace);
+fn outdated_sidecars(meshed: &[&Pod], namespaces: &[Namespace], image: &str) -> Finding {
+    let is_outdated = |pod: &Pod| {
+        let namespace = find_named(namespaces, pod.namespace());
         // A gateway ignores its namespace's settings.
-        let namespace = namespace.filter(|_| pod["metadata"]["labels"][GATEWAY_LABEL].is_null());
-        let image_override = image_override(pod).or_else(|| image_override(namespace?));
-        image_override.unwrap_or_else(|| image.to_owned())
-    };
-    let is_outdated = |pod: &Value| {
-        let mut proxies = containers(pod).filter(|one| one["name"] == "maille-proxy");
-        let expected = expected(pod);
-        proxies.any(|one| !has_image(one, &expected))
+        let namespace = namespace.filter(|_| pod.label(GATEWAY_LABEL).is_none());
+        let inherited = || namespace?.annotation(IMAGE_ANNOTATION);
+        let expected = pod.annotation(IMAGE_ANNOTATION).or_else(inherited);
+        let mut proxies = containers(pod).filter(|one| one.name == "maille-proxy");
+        proxies.any(|one| !has_image(one, expected.unwrap_or(image)))
     };
     let failing = meshed
         .iter()
@@ -329,8 +290,8 @@ fn outdated_sidecars(meshed: &[&Value], namespaces: &[Value], image: &str) -> Fi
 }
 
 /// Compares a container's image, ignoring a digest that image verification policies append.
-fn has_image(container: &Value, expected: &str) -> bool {
-    let image = container["image"].text();
+fn has_image(container: &Container, expected: &str) -> bool {
+    let image = container.image.as_deref().unwrap_or_default();
     let digest = image.strip_prefix(expected);
     digest.is_some_and(|digest| digest.is_empty() || digest.starts_with('@'))
 }
@@ -340,14 +301,19 @@ mod tests {
     use cli_core::kubernetes::pod::INJECTED_ANNOTATION;
 
     use super::*;
+    use crate::commands::check::testing::{typed, typed_list};
 
     fn missing_sidecars(namespaces: &[Value], pods: &[Value], keys: &[&str]) -> Finding {
         let injection = InjectionPolicy {
-            namespaces,
+            namespaces: &typed_list(namespaces),
             keys,
             only: None,
         };
-        super::missing_sidecars(&injection, pods)
+        super::missing_sidecars(&injection, &typed_list(pods))
+    }
+
+    fn outdated_sidecars(pod: &Value, namespaces: &[Value], image: &str) -> Finding {
+        super::outdated_sidecars(&[&typed(pod)], &typed_list(namespaces), image)
     }
 
     fn pod(name: &str, annotations: Value) -> Value {
@@ -357,7 +323,7 @@ mod tests {
 
     #[test]
     fn unknown_namespace_is_an_error() {
-        let namespaces = ["bank", "shop"].map(|name| json!({"metadata": {"name": name}}));
+        let namespaces = ["bank", "shop"].map(|name| typed(&json!({"metadata": {"name": name}})));
         assert!(namespace_error("shop", &namespaces).is_none());
         let error = |only: &str| namespace_error(only, &namespaces);
         let hint = "namespace shpo not found; did you mean `shop`?";
@@ -417,7 +383,8 @@ mod tests {
     fn probe_namespace_copies_only_injection_keys() {
         let check = |labels: Value, expected: Option<Value>| {
             let namespace = json!({"metadata": {"name": "shop", "uid": "1", "labels": labels}});
-            let entries = probe_namespace(&namespace).map(|one| one["metadata"]["labels"].clone());
+            let entries =
+                probe_namespace(&typed(&namespace)).map(|one| one["metadata"]["labels"].clone());
             assert_eq!(entries, expected);
         };
         check(json!({"kubernetes.io/metadata.name": "shop"}), None);
@@ -431,17 +398,17 @@ mod tests {
     fn sidecars_of_another_version_are_a_warning() {
         let mut old = pod("a", Value::Null);
         old["spec"]["initContainers"] = json!([{"name": "maille-proxy", "image": "x:1"}]);
-        let finding = outdated_sidecars(&[&old], &[], "x:2");
+        let finding = outdated_sidecars(&old, &[], "x:2");
         assert!(finding.passed() && finding.is_warning(), "{finding:?}");
         assert!(
             finding
                 .detail
                 .starts_with("shop/a: the sidecar image is not x:2")
         );
-        assert!(!outdated_sidecars(&[&old], &[], "x:1").is_warning());
+        assert!(!outdated_sidecars(&old, &[], "x:1").is_warning());
         old["spec"]["initContainers"][0]["image"] = json!("x:1@sha256:0a");
-        assert!(!outdated_sidecars(&[&old], &[], "x:1").is_warning());
-        assert!(outdated_sidecars(&[&old], &[], "x:2").is_warning());
+        assert!(!outdated_sidecars(&old, &[], "x:1").is_warning());
+        assert!(outdated_sidecars(&old, &[], "x:2").is_warning());
     }
 
     #[test]
@@ -453,7 +420,7 @@ mod tests {
         };
         let shop = |image: &str| json!({"metadata": {"name": "shop", "annotations": {IMAGE_ANNOTATION: image}}});
         let check = |annotations: Value, namespaces: &[Value], is_current: bool| {
-            let finding = outdated_sidecars(&[&with(annotations)], namespaces, "x:2");
+            let finding = outdated_sidecars(&with(annotations), namespaces, "x:2");
             assert_eq!(!finding.is_warning(), is_current, "{finding:?}");
         };
         check(json!({IMAGE_ANNOTATION: "x:1"}), &[], true);

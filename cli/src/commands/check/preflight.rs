@@ -9,9 +9,10 @@ mod pod_admission;
 use cli_core::args::connection::KubernetesArgs;
 use cli_core::failure::{Exit, Failure, Outcome};
 use cli_core::kubernetes::Kubernetes;
-use cli_core::util::json::ValueExt;
+use cli_core::kubernetes::objects::{
+    Lease, MutatingWebhookConfiguration, Namespace, Node, ObjectExt, StatefulSet, StorageClass,
+};
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::{CheckId, Finding, balancing, cni, gateway_api, leftovers, one_line, pods};
 use crate::commands::install;
@@ -29,20 +30,20 @@ pub(super) async fn findings(
     let (version, time) = kubernetes.version().await?;
     let permissions = permissions::finding(&kubernetes, &options.control_plane_namespace).await;
     let (classes, mut namespaces, webhooks, leases, sets, nodes) = tokio::join!(
-        kubernetes.list("/apis/storage.k8s.io/v1/storageclasses"),
-        kubernetes.list("/api/v1/namespaces"),
-        kubernetes.list("/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations"),
-        kubernetes.list("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"),
-        kubernetes.list(install::CONTROLLER_SETS),
-        kubernetes.list("/api/v1/nodes"),
+        kubernetes.list_in::<StorageClass>(None),
+        kubernetes.list_in::<Namespace>(None),
+        kubernetes.list_in::<MutatingWebhookConfiguration>(None),
+        kubernetes.list_in::<Lease>(Some("kube-node-lease")),
+        kubernetes.list_as::<StatefulSet>(install::CONTROLLER_SETS),
+        kubernetes.list_in::<Node>(None),
     );
     if let (Some(only), Ok(namespaces)) = (only, &mut namespaces) {
         if let Some(problem) = pods::namespace_error(only, namespaces) {
             return Err(Failure::new(Exit::NotFound, problem));
         }
-        namespaces.retain(|namespace| name(namespace) == only);
+        namespaces.retain(|namespace| namespace.name() == only);
     }
-    let clocks = |leases: &[Value]| platform::clocks(leases, time, Timestamp::now());
+    let clocks = |leases: &[Lease]| platform::clocks(leases, time, Timestamp::now());
     let mut findings = vec![
         platform::server_version(&version),
         Finding::from_result(CheckId::Permissions, permissions),
@@ -98,19 +99,15 @@ fn or_unknown(id: CheckId, result: Outcome<Finding>) -> Finding {
 }
 
 /// Runs a check of a list of objects, if the list could be read.
-fn evaluate(
-    id: CheckId,
-    list: &Outcome<Vec<Value>>,
-    check: impl Fn(&[Value]) -> Finding,
-) -> Finding {
+fn evaluate<T>(id: CheckId, list: &Outcome<Vec<T>>, check: impl Fn(&[T]) -> Finding) -> Finding {
     match list {
         Ok(list) => check(list),
         Err(failure) => Finding::unknown(id, &one_line(failure)),
     }
 }
 
-fn name(object: &Value) -> String {
-    object["metadata"]["name"].text().to_owned()
+fn name(object: &impl ObjectExt) -> String {
+    object.name().to_owned()
 }
 
 #[cfg(test)]

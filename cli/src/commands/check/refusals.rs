@@ -4,14 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cli_core::cluster::{Client, Cluster};
+use cli_core::cluster::Cluster;
 use cli_core::failure::Outcome;
 use cli_core::kubernetes::Kubernetes;
+use cli_core::kubernetes::objects::Event;
 use cli_core::util::json::ValueExt;
+use controller_ingress::{CONTROLLER_NAME, PROTECTION_GAP, class_of};
 use serde_json::Value;
-use xds_api::generated::maille::v1 as api;
-use xds_api::ingress::{CONTROLLER_NAME, PROTECTION_GAP, class_of};
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::{CheckId, Finding, POLL_INTERVAL, poll_until};
 use crate::commands::operate::status;
@@ -30,78 +29,48 @@ pub(super) async fn findings(
 ) -> Vec<Finding> {
     let scope = namespace.map(|name| format!("/namespaces/{name}"));
     let scope = scope.unwrap_or_default();
-    let status =
-        cluster.call(async |mut client: Client| client.status(api::StatusRequest {}).await);
-    // Other checks report a controller that does not respond.
-    let status = status.await.map(|it| it.into_inner()).unwrap_or_default();
-    let (level, upgrade) = (status.feature_level, status.upgrade.unwrap_or_default());
-    let is_old = upgrade.target_level < PROTECTION_LEVEL || !upgrade.older_controllers.is_empty();
-    let doubt =
-        (is_old && level < PROTECTION_LEVEL).then_some("a controller is too old; upgrade it");
     let ingresses = ingresses(kubernetes, &scope).await.transpose();
-    let ingresses = ingresses.map(|result| result.map(|it| it.unknown_if(doubt)));
-    let results = [
-        (CheckId::IngressesProtected, ingresses),
-        (
-            CheckId::RoutesParsed,
-            Some(routes(kubernetes, &scope).await),
-        ),
-    ];
-    let findings = results
-        .into_iter()
-        .filter_map(|(id, result)| Some(Finding::from_result(id, result?)));
+    let ingresses = ingresses.map(|it| Finding::from_result(CheckId::IngressesProtected, it));
+    let routes = Finding::from_result(CheckId::RoutesParsed, routes(kubernetes, &scope).await);
     let detached = detached_policies(kubernetes, &scope).await;
     let detached = Finding::from_result(CheckId::PoliciesAttached, detached).or_warning();
     // A new leader may still be listing.
     let watched = poll_until(
         settle_timeout,
         POLL_INTERVAL,
-        async || watched(cluster, level).await,
+        async || watched(cluster).await,
         Finding::passed,
     )
     .await;
-    findings
-        .map(|it| it.or_warning_until_finalized(level))
-        .chain([detached, watched])
+    ingresses
+        .into_iter()
+        .chain([routes, detached, watched])
         .collect()
 }
 
 /// Asks every controller, because only the leader watches Kubernetes.
-async fn watched(cluster: &Cluster, level: u32) -> Finding {
+async fn watched(cluster: &Cluster) -> Finding {
     let health = cluster.call_each(async |client| status::health(client, Duration::ZERO).await);
     let health = health.await.into_iter().flatten();
     let unwatched = health.flat_map(|it| it.into_inner().unwatched_resources);
-    let effect = if level >= PROTECTION_LEVEL {
-        "new meshed pods, changed Services and the deletion of any policy wait"
-    } else {
-        "new pods may lack their policies"
-    };
     Finding::from_offenders(
         CheckId::PoliciesWatched,
         &unwatched.collect::<Vec<_>>(),
         "the leader watches all policies and their targets",
-        &format!(
-            "the leader cannot watch these, so their changes do not take effect, and {effect}; its log has the error. If a permission is missing, apply the installation again"
-        ),
+        "the leader cannot watch these, so their changes do not take effect, and new meshed pods, changed Services and the deletion of any policy wait; its log has the error. If a permission is missing, apply the installation again",
     )
-    .or_warning_until_finalized(level)
 }
 
 /// Lists the controller's recent events about policies. A loss may be intended, so this only warns.
 async fn detached_policies(kubernetes: &Kubernetes, scope: &str) -> Outcome<Finding> {
-    let path = format!("/api/v1{scope}/events?fieldSelector=reportingComponent={POLICY_REPORTER}");
-    let mut events = kubernetes.list(&path).await?;
-    events.sort_by(|one, other| one["eventTime"].text().cmp(other["eventTime"].text()));
+    let events = events(kubernetes, scope, POLICY_REPORTER).await?;
     let mut losses = BTreeMap::<_, Vec<&str>>::new();
     for event in &events {
-        let policy =
-            ["kind", "namespace", "name"].map(|field| event["involvedObject"][field].text());
-        match event["reason"].text() {
-            "PolicyDetached" => losses
-                .entry(policy)
-                .or_default()
-                .push(event["message"].text()),
-            "PolicyRestored" => drop(losses.remove(&policy)),
+        let object = &event.involved_object;
+        let policy = [&object.kind, &object.namespace, &object.name];
+        match event.reason.as_deref() {
+            Some("PolicyDetached") => losses.entry(policy).or_default().push(message(event)),
+            Some("PolicyRestored") => drop(losses.remove(&policy)),
             _ => {}
         }
     }
@@ -114,9 +83,16 @@ async fn detached_policies(kubernetes: &Kubernetes, scope: &str) -> Outcome<Find
     ))
 }
 
-fn name_of(object: &Value) -> String {
-    let [namespace, name] = ["namespace", "name"].map(|field| object["metadata"][field].text());
-    format!("{namespace}/{name}")
+/// Lists the events of one reporter, oldest first.
+async fn events(kubernetes: &Kubernetes, scope: &str, reporter: &str) -> Outcome<Vec<Event>> {
+    let path = format!("/api/v1{scope}/events?fieldSelector=reportingComponent={reporter}");
+    let mut events = kubernetes.list_as::<Event>(&path).await?;
+    events.sort_by(|one, other| one.event_time.cmp(&other.event_time));
+    Ok(events)
+}
+
+fn message(event: &Event) -> &str {
+    event.message.as_deref().unwrap_or_default()
 }
 
 async fn ingresses(kubernetes: &Kubernetes, scope: &str) -> Outcome<Option<Finding>> {
@@ -139,9 +115,9 @@ async fn ingresses(kubernetes: &Kubernetes, scope: &str) -> Outcome<Option<Findi
         .iter()
         .filter(|it| class_of(it, &classes).is_some())
     {
-        let name = name_of(ingress);
+        let name = ingress.qualified_name();
         let event = events.get(ingress["metadata"]["uid"].text());
-        match event.map(|it| it["message"].text()) {
+        match event.map(message) {
             Some(note) => offenders.extend(gap_in(note).map(|gap| format!("{name} ({gap})"))),
             // The event of a served Ingress is not repeated.
             None if ingress["status"]["loadBalancer"]["ingress"][0].is_null() => {
@@ -166,13 +142,11 @@ async fn ingresses(kubernetes: &Kubernetes, scope: &str) -> Outcome<Option<Findi
 pub(super) async fn last_events(
     kubernetes: &Kubernetes,
     scope: &str,
-) -> Outcome<BTreeMap<String, Value>> {
-    let path = format!("/api/v1{scope}/events?fieldSelector=reportingComponent={CONTROLLER_NAME}");
-    let mut events = kubernetes.list(&path).await?;
-    events.sort_by(|one, other| one["eventTime"].text().cmp(other["eventTime"].text()));
-    let by_uid = events
-        .into_iter()
-        .map(|it| (it["involvedObject"]["uid"].text().to_owned(), it));
+) -> Outcome<BTreeMap<String, Event>> {
+    let events = events(kubernetes, scope, CONTROLLER_NAME)
+        .await?
+        .into_iter();
+    let by_uid = events.map(|it| (it.involved_object.uid.clone().unwrap_or_default(), it));
     Ok(by_uid.collect())
 }
 
@@ -189,7 +163,7 @@ async fn routes(kubernetes: &Kubernetes, scope: &str) -> Outcome<Finding> {
             .list(&format!("{GATEWAY_API}{scope}/{plural}"))
             .await?;
         let ignored = routes.iter().filter(|it| is_ignored(it));
-        offenders.extend(ignored.map(|route| format!("{kind} {}", name_of(route))));
+        offenders.extend(ignored.map(|route| format!("{kind} {}", route.qualified_name())));
     }
     Ok(Finding::from_offenders(
         CheckId::RoutesParsed,

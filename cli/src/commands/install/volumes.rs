@@ -24,7 +24,7 @@ fn compare(deployed: &Value, claims: &ControllerClaims, desired: &Value) -> Outc
     );
     let key = |volume: &Option<VolumeClaim<'_>>| {
         let volume = volume.as_ref()?;
-        Some((volume.class.map(str::to_owned), parse_quantity(volume.size)))
+        Some((volume.class.map(str::to_owned), volume.bytes()))
     };
     if key(&deployed) == key(&desired) {
         return Ok(());
@@ -66,25 +66,11 @@ impl VolumeClaim<'_> {
             class: claim["storageClassName"].as_str(),
         })
     }
-}
 
-/// Parses a size into bytes, because Kubernetes may normalize it: `2048Mi` becomes `2Gi`.
-fn parse_quantity(size: &str) -> u64 {
-    let number = size.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let factor: f64 = match &size[number.len()..] {
-        "m" => 1e-3,
-        "k" => 1e3,
-        "M" => 1e6,
-        "G" => 1e9,
-        "T" => 1e12,
-        "Ki" => 1024.0,
-        "Mi" => 1024.0 * 1024.0,
-        "Gi" => 1024.0 * 1024.0 * 1024.0,
-        "Ti" => 1024.0 * 1024.0 * 1024.0 * 1024.0,
-        _ => 1.0,
-    };
-    let number: f64 = number.parse().unwrap_or_default();
-    (number * factor).round() as u64
+    /// Returns the size in bytes, because Kubernetes may normalize it: `2048Mi` becomes `2Gi`.
+    fn bytes(&self) -> Option<u64> {
+        xds_api::quantity::parse(self.size).map(|bytes| bytes.round() as u64)
+    }
 }
 
 #[cfg(test)]
@@ -108,6 +94,11 @@ mod tests {
         let deployed = set(json!({"size": "2Gi", "class": "fast"}));
         let same = set(json!({"size": "2048Mi", "class": "fast"}));
         compare(&deployed, &same).unwrap();
+        let largest = set(json!({"size": "1024Ti"}));
+        let mut normalized = largest.clone();
+        let claim = &mut normalized["spec"]["volumeClaimTemplates"][0]["spec"];
+        claim["resources"]["requests"]["storage"] = json!("1Pi");
+        compare(&normalized, &largest).unwrap();
         let memory = set(json!({"memory": true}));
         compare(&memory, &memory).unwrap();
         for (storage, fragment) in [

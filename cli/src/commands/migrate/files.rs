@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use cli_core::failure::{Exit, Failure, Outcome};
 use serde_json::{Value, json};
-use xds_api::yaml::{self, Budget};
+use xds_api::yaml::{self, Budget, Key, Node};
 
 use crate::objects::manifests;
 
@@ -29,11 +29,37 @@ pub(super) fn read(
             let node = node.map_err(|error| {
                 invalid(error.to_string()).hint("render a Helm chart first, with `helm template`")
             })?;
+            if let Some(key) = label_without_value(&node) {
+                return Err(invalid(format!(
+                    "line {}: the selector's label `{}` has no value; set one, or remove the label",
+                    key.position.line, key.name
+                )));
+            }
             let added = flatten(node.to_json(), "", &Value::Null, &mut add);
             added.map_err(|problem| invalid(format!("line {}: {problem}", node.position.line)))?;
         }
     }
     Ok(())
+}
+
+/// Finds a selector's label with nothing after it. Without the label, the selector would match
+/// more.
+fn label_without_value(node: &Node) -> Option<&Key> {
+    if let yaml::Value::List(items) = &node.value {
+        return items.iter().find_map(label_without_value);
+    }
+    node.entries().iter().find_map(|(key, value)| {
+        // A Service's selector is a map of labels, and a workload's has these two fields.
+        let is_label = |key: &Key| !matches!(&*key.name, "matchLabels" | "matchExpressions");
+        if matches!(&*key.name, "selector" | "matchLabels") {
+            let mut entries = value.entries().iter();
+            if let Some((label, _)) = entries.find(|(key, value)| is_label(key) && value.is_null())
+            {
+                return Some(label);
+            }
+        }
+        label_without_value(value)
+    })
 }
 
 /// Adds an object or a list. The items of a list such as `IngressList` need no kind or version.
@@ -67,4 +93,23 @@ fn flatten(
     }
     document["kind"] = json!(kind);
     add(document)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_selector_cannot_have_a_label_without_a_value() {
+        let check = |text: &str, expected: Option<&str>| {
+            let node = yaml::parse_one(text).unwrap();
+            let found = label_without_value(&node).map(|key| key.name.as_str());
+            assert_eq!(found, expected, "{text}");
+        };
+        check("spec: {podSelector: {matchLabels: {app: }}}", Some("app"));
+        check("items: [{spec: {selector: {a: b, c: }}}]", Some("c"));
+        check("spec: {selector: {matchLabels: , app: ''}}", None);
+        check("metadata: {labels: {app: }}", None);
+    }
 }

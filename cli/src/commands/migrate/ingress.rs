@@ -8,9 +8,9 @@ use cli_core::args::connection::KubernetesArgs;
 use cli_core::failure::{Exit, Failure, Outcome};
 use cli_core::printer::{Printer, Rows, eprint, one_line};
 use cli_core::util::json::ValueExt;
+use controller_ingress::{Finding, Input, Severity, Translation};
 use serde::Serialize;
 use serde_json::{Value, json};
-use xds_api::ingress::{self, Finding, Input, Severity, Translation};
 
 use super::report::{print_objects, push_findings, verdict};
 use crate::args::migrate::MigrateIngress;
@@ -37,7 +37,8 @@ pub(super) async fn run(
     };
     let mut ingresses: Vec<&Value> = inventory.of_kind("Ingress").collect();
     let wanted = args.class.as_deref();
-    ingresses.retain(|it| wanted.is_none_or(|class| ingress::class_name(it) == Some(class)));
+    ingresses
+        .retain(|it| wanted.is_none_or(|class| controller_ingress::class_name(it) == Some(class)));
     if ingresses.is_empty() {
         return Err(Failure::new(Exit::NotFound, "found no Ingress")
             .hint("pass files with -f, or search the whole cluster with -A"));
@@ -71,21 +72,22 @@ fn translate(
 ) -> Outcome<Vec<Translation>> {
     let classes = inventory.of_kind("IngressClass");
     let classes: Vec<&Value> = classes
-        .filter(|it| it["spec"]["controller"] == ingress::CONTROLLER_NAME)
+        .filter(|it| it["spec"]["controller"] == controller_ingress::CONTROLLER_NAME)
         .collect();
     let given = args
         .gateway
         .as_ref()
         .map(|(namespace, name)| (namespace.as_str(), name.as_str()));
-    let (namespace, name) = match given.or_else(|| ingress::gateway_of(classes.first()?).ok()) {
-        Some(gateway) => gateway,
-        None if args.gateway_api => {
-            return Err(Failure::new(Exit::Usage, "the routes need a Gateway")
-                .hint("pass --gateway NAMESPACE/NAME"));
-        }
-        // The report does not depend on the name.
-        None => ("default", "gateway"),
-    };
+    let (namespace, name) =
+        match given.or_else(|| controller_ingress::gateway_of(classes.first()?).ok()) {
+            Some(gateway) => gateway,
+            None if args.gateway_api => {
+                return Err(Failure::new(Exit::Usage, "the routes need a Gateway")
+                    .hint("pass --gateway NAMESPACE/NAME"));
+            }
+            // The report does not depend on the name.
+            None => ("default", "gateway"),
+        };
     let unknown = json!({"metadata": {"namespace": namespace, "name": name}});
     let gateway = inventory
         .get("Gateway", namespace, name)
@@ -94,11 +96,11 @@ fn translate(
         warn_about_gateway(gateway);
     }
     let inputs = ingresses.iter().map(|ingress| {
-        let class = ingress::class_of(ingress, &classes).map(|found| found.class);
+        let class = controller_ingress::class_of(ingress, &classes).map(|found| found.class);
         let class = class.or(classes.first().copied());
         Input { ingress, class }
     });
-    Ok(ingress::translate(
+    Ok(controller_ingress::translate(
         gateway,
         &inputs.collect::<Vec<_>>(),
         inventory,
@@ -199,10 +201,11 @@ fn print_manifests(
         translation,
     ) in reports.iter().zip(translations)
     {
-        let exported = ingress::for_standard_crds(&translation.objects).map_err(|limit| {
-            let message = format!("Ingress {namespace}/{name} has no equivalent: {limit}");
-            Failure::new(Exit::Refused, message).hint("change it, or leave it out of the input")
-        })?;
+        let exported =
+            controller_ingress::for_standard_crds(&translation.objects).map_err(|limit| {
+                let message = format!("Ingress {namespace}/{name} has no equivalent: {limit}");
+                Failure::new(Exit::Refused, message).hint("change it, or leave it out of the input")
+            })?;
         objects.extend(rate_limits::merge(exported));
     }
     print_objects(&objects, printer)

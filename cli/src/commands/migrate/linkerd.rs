@@ -13,9 +13,9 @@ use cli_linkerd::input::{CONFIG_MAP, LinkerdInput};
 use cli_linkerd::order;
 use cli_linkerd::output::{Migration, is_generated};
 use cli_linkerd::source::{POLICY_GROUP, SourceId, SourceObject};
+use controller_ingress::Finding;
 use serde::Serialize;
 use serde_json::{Value, json};
-use xds_api::ingress::Finding;
 
 use super::report::{REFUSED, print_objects, push_findings, verdict};
 use crate::args::migrate::MigrateLinkerd;

@@ -2,9 +2,9 @@
 
 use cli_core::failure::{FailureContext, Outcome};
 use cli_core::printer::{Printer, Rows, print_data};
+use controller_ingress::{Finding, Severity};
 use serde::Serialize;
 use serde_json::json;
-use xds_api::ingress::{Finding, Severity};
 
 pub(super) const REFUSED: &str = "Refused";
 

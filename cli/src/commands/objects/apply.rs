@@ -29,9 +29,7 @@ pub(in crate::commands) async fn run(args: &Apply, cluster: &Cluster, printer: P
         namespace: namespace.clone(),
     };
     let call = async |mut client: Client| client.apply(request.clone()).await;
-    let (context, has_namespace) = ("cannot apply", !request.namespace.is_empty());
-    let response =
-        manifests::send_change(cluster, context, &request.documents, has_namespace, call).await?;
+    let response = manifests::send(cluster, "cannot apply", &request.documents, call).await?;
     results::print(
         printer,
         response.index,

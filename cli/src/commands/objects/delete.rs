@@ -32,22 +32,14 @@ pub(in crate::commands) async fn run(
         request.documents = manifests::read(&selection.files, selection.recursive)?;
     } else {
         let (index, objects) = references(args, cluster).await?;
-        match &objects[..] {
-            [] => {
-                let nothing = api::DeleteResponse {
-                    index,
-                    ..Default::default()
-                };
-                return print(printer, nothing, request.dry_run);
-            }
-            // Older controllers understand this form too.
-            [only] => {
-                request.kind.clone_from(&only.kind);
-                request.namespace.clone_from(&only.namespace);
-                request.name.clone_from(&only.name);
-            }
-            _ => request.objects = objects,
+        if objects.is_empty() {
+            let nothing = api::DeleteResponse {
+                index,
+                ..Default::default()
+            };
+            return print(printer, nothing, request.dry_run);
         }
+        request.objects = objects;
     }
     let response = loop {
         match send(&request, cluster).await {
@@ -91,13 +83,9 @@ async fn references(args: &Delete, cluster: &Cluster) -> Outcome<(u64, Vec<api::
 }
 
 async fn send(request: &api::DeleteRequest, cluster: &Cluster) -> Outcome<api::DeleteResponse> {
-    let has_new_fields = request.dry_run
-        || request.ignore_not_found
-        || !request.objects.is_empty()
-        || (!request.documents.is_empty() && !request.namespace.is_empty());
     let call = async |mut client: Client| client.delete(request.clone()).await;
     let documents = &request.documents;
-    let response = manifests::send(cluster, "cannot delete", documents, has_new_fields, call);
+    let response = manifests::send(cluster, "cannot delete", documents, call);
     response.await.map_err(|failure| {
         failure.hint_if(
             Exit::NotFound,
@@ -117,35 +105,4 @@ fn print(printer: Printer, response: api::DeleteResponse, dry_run: bool) -> Outc
         return Ok(());
     }
     results::print(printer, index, results, warnings, dry_run)
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use std::time::Duration;
-
-    use cli_core::cluster::Endpoint;
-    use tokio_stream::wrappers::UnixListenerStream;
-    use tonic::{service::Routes, transport::Server};
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_dry_run_is_not_sent_to_a_controller_that_would_ignore_the_flag() {
-        let directory = tempfile::tempdir().unwrap();
-        let socket = directory.path().join("admin.sock");
-        let incoming = UnixListenerStream::new(tokio::net::UnixListener::bind(&socket).unwrap());
-        // This server implements no RPC, so the message shows which one was sent first.
-        let server = Server::builder().add_routes(Routes::default());
-        tokio::spawn(server.serve_with_incoming(incoming));
-        let cluster = Cluster::new(vec![Endpoint::Socket(socket)], Duration::from_secs(30));
-        for dry_run in [true, false] {
-            let request = api::DeleteRequest {
-                dry_run,
-                ..Default::default()
-            };
-            let failure = send(&request, &cluster).await.unwrap_err().to_string();
-            assert_eq!(failure.contains("too old"), dry_run, "{failure}");
-        }
-    }
 }

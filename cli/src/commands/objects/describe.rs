@@ -120,9 +120,6 @@ async fn in_effect(object: &api::Object, cluster: &Cluster) -> String {
     };
     let [routes, policies] = match response.await.map(tonic::Response::into_inner) {
         Ok(found) => [list(&found.routes), list(&found.policies)],
-        Err(status) if status.code() == tonic::Code::Unimplemented => {
-            [(); 2].map(|()| "unknown; the controller is too old".to_owned())
-        }
         Err(status) => [(); 2].map(|()| format!("unknown; {}", status.message())),
     };
     entry("Routes:", &routes) + &entry("Policies:", &policies)

@@ -36,8 +36,7 @@ struct DiffReport {
     silent_streams: u32,
     /// Number of affected clients in namespaces that the caller cannot view.
     hidden_clients: u32,
-    /// `None` if the controller is too old.
-    traffic: Option<traffic::ImpactView>,
+    traffic: traffic::ImpactView,
 }
 
 #[derive(Serialize)]
@@ -84,9 +83,13 @@ pub(in crate::commands) async fn run(args: &Diff, cluster: &Cluster, printer: Pr
         traffic_window_seconds: args.time_window,
     };
     let call = async |mut client: Client| client.preview(request.clone()).await;
-    let (context, has_namespace) = ("cannot preview the change", !request.namespace.is_empty());
-    let response =
-        manifests::send_change(cluster, context, &request.documents, has_namespace, call).await?;
+    let response = manifests::send(
+        cluster,
+        "cannot preview the change",
+        &request.documents,
+        call,
+    )
+    .await?;
     let report = report(response);
     results::warn(&report.warnings);
     warn_unreachable(&report.silent_controllers);
@@ -102,15 +105,13 @@ pub(in crate::commands) async fn run(args: &Diff, cluster: &Cluster, printer: Pr
             pluralize(report.hidden_clients, "proxy", "proxies")
         ));
     }
-    let impact = report.traffic.as_ref();
-    match impact {
-        Some(impact) => results::warn(&impact.notes),
-        None => eprint("warning: the controller is too old to evaluate the traffic; upgrade it"),
-    }
-    // If no proxy is affected, the first line has said it all.
-    let impact = impact.filter(|it| it.has_changes() || !report.clients.is_empty());
+    results::warn(&report.traffic.notes);
     printer.text(&report, || {
-        text(&report) + &impact.map(traffic::ImpactView::text).unwrap_or_default()
+        // If no proxy is affected, the first line has said it all.
+        if report.clients.is_empty() && !report.traffic.has_changes() {
+            return text(&report);
+        }
+        text(&report) + &report.traffic.text()
     })
 }
 
@@ -139,7 +140,7 @@ fn report(response: api::PreviewResponse) -> DiffReport {
         silent_controllers: preview.silent_controllers,
         silent_streams: preview.silent_streams,
         hidden_clients: preview.hidden_clients,
-        traffic: response.traffic.map(Into::into),
+        traffic: response.traffic.unwrap_or_default().into(),
     }
 }
 

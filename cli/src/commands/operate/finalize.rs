@@ -2,13 +2,13 @@
 
 use cli_core::cluster::{Client, Cluster};
 use cli_core::failure::{Failure, Outcome};
-use cli_core::printer::{Printer, format_time};
+use cli_core::printer::{Printer, eprint, format_time};
 use serde::Serialize;
-use tonic::Code;
 use xds_api::generated::maille::v1 as api;
-use xds_api::node::{HOLD_LABEL, LEVEL};
+use xds_api::node::{HOLD_LABEL, LEVEL, OLDEST_SERVED_LEVEL, oldest_served_release};
 
 const CONTEXT: &str = "cannot finalize the upgrade";
+const GUIDE: &str = "see \"Older meshes and proxies\" in docs/guides/upgrade.md";
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -23,21 +23,26 @@ pub(in crate::commands) async fn run(cluster: &Cluster, printer: Printer) -> Out
             .finalize_upgrade(api::FinalizeUpgradeRequest {})
             .await
     };
-    let response = cluster.call(call).await.map_err(|status| {
-        if status.code() == Code::Unimplemented {
-            older_controller()
-        } else {
-            Failure::from_status(CONTEXT, &status)
-        }
-    })?;
+    let response = cluster.request(CONTEXT, call).await?;
     let api::FinalizeUpgradeResponse {
         previous_level,
         level,
-    } = response.into_inner();
+    } = response;
     let feature_level = level.max(previous_level);
     // An older controller responds that its own level needs no finalization.
-    if feature_level < LEVEL && any_member_exceeds(cluster, feature_level).await? {
-        return Err(older_controller());
+    if level <= previous_level
+        && feature_level < LEVEL
+        && any_member_exceeds(cluster, feature_level).await?
+    {
+        return Err(
+            Failure::failed(format!("{CONTEXT}: a controller runs an older version"))
+                .hint("upgrade all controllers first; `maille version` lists them"),
+        );
+    }
+    if previous_level < level && previous_level < OLDEST_SERVED_LEVEL {
+        eprint(&format!(
+            "warning: some objects change their meaning above feature level {previous_level}; {GUIDE}"
+        ));
     }
     let output = FinalizeOutput {
         previous_level,
@@ -52,11 +57,6 @@ pub(in crate::commands) async fn run(cluster: &Cluster, printer: Printer) -> Out
             format!("nothing to finalize: the mesh is at feature level {previous_level}\n")
         }
     })
-}
-
-fn older_controller() -> Failure {
-    Failure::failed(format!("{CONTEXT}: a controller runs an older version"))
-        .hint("upgrade all controllers first; `maille version` lists them")
 }
 
 /// Returns whether a controller supports a higher feature level than this one.
@@ -125,15 +125,14 @@ impl UpgradeView {
         })
     }
 
-    /// Returns whether finalization will take the mesh to this feature level, or past it.
-    pub(in crate::commands) const fn begins_level(&self, level: u32) -> bool {
-        self.feature_level < level && level <= self.target_level
-    }
-
     /// Says whether the controllers can be rolled back, and what ends that.
     pub(in crate::commands) fn describe(&self) -> String {
         let (level, target) = (self.feature_level, self.target_level);
         match self.phase {
+            _ if level < OLDEST_SERVED_LEVEL => format!(
+                "the mesh is at feature level {level}, which controllers after {release} do not serve; run {release} on all controllers, and `maille upgrade finalize`; {GUIDE}",
+                release = oldest_served_release()
+            ),
             UpgradePhase::InProgress => format!(
                 "the upgrade to feature level {target} is in progress and can be rolled back; not upgraded yet: {}",
                 self.older_controllers.join(", ")

@@ -170,14 +170,8 @@ fn read_invitation(argument: &str) -> Outcome<String> {
     if argument != "-" {
         return Ok(argument.to_owned());
     }
-    let mut bytes = Vec::new();
-    let mut input = std::io::stdin().take(MAX_INPUT_BYTES);
-    input
-        .read_to_end(&mut bytes)
-        .context("cannot read the invitation")?;
-    // Windows PowerShell saves output as UTF-16, and an invitation has only ASCII characters.
-    let ascii = bytes.into_iter().filter(u8::is_ascii_graphic);
-    Ok(ascii.map(char::from).collect())
+    let input = std::io::stdin().take(MAX_INPUT_BYTES);
+    xds_api::text::read_from(input).context("cannot read the invitation")
 }
 
 /// Waits until a new Peering works in both directions, and fails with the reason if it does not.

@@ -18,7 +18,6 @@ use jiff::Timestamp;
 use serde::Serialize;
 use tempfile::NamedTempFile;
 use tokio::process::Command;
-use tonic::Code;
 use xds_api::generated::maille::v1 as api;
 
 use self::download::{Freshness, SnapshotDownload, download};
@@ -126,9 +125,7 @@ fn store(file: &Path, partial: NamedTempFile, bytes: u64, printer: Printer) -> O
 async fn record(cluster: &Cluster) {
     let call =
         cluster.call(async |mut client| client.record_backup(api::RecordBackupRequest {}).await);
-    if let Err(status) = call.await
-        && status.code() != Code::Unimplemented
-    {
+    if let Err(status) = call.await {
         eprint(&format!(
             "warning: the snapshot is complete, but `maille check` does not count it: {}",
             status.message()

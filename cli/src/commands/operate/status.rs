@@ -7,13 +7,10 @@ use cli_core::cluster::{Client, Cluster};
 use cli_core::failure::{Exit, Failure, Outcome};
 use cli_core::printer::{Format, Printer, Rows, eprint, or_dash};
 use serde::Serialize;
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::operate::Status as StatusArgs;
-
-/// A controller without leader or quorum contact for this long has missed an election.
-const MAX_CONTACT_AGE_MILLIS: u64 = 3_000;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -84,7 +81,7 @@ pub(in crate::commands) async fn fetch_brief(
     Ok(health.into_inner().status.unwrap_or_default())
 }
 
-/// Reads a controller's health. For a controller without that RPC, derives it from the status.
+/// Reads a controller's health.
 pub(in crate::commands) async fn health(
     mut client: Client,
     quorum_timeout: Duration,
@@ -92,20 +89,7 @@ pub(in crate::commands) async fn health(
     let request = api::HealthRequest {
         quorum_timeout_millis: u32::try_from(quorum_timeout.as_millis()).unwrap_or(u32::MAX),
     };
-    match client.health(request).await {
-        Err(status) if status.code() == Code::Unimplemented => {}
-        result => return result,
-    }
-    let response = client.status(api::StatusRequest {}).await?;
-    Ok(response.map(|status| {
-        let age = status.state.as_ref().map(|state| state.age_millis);
-        let is_recent = age.is_some_and(|millis| millis < MAX_CONTACT_AGE_MILLIS);
-        api::HealthResponse {
-            has_quorum: is_recent && !status.leader.is_empty(),
-            status: Some(status),
-            ..api::HealthResponse::default()
-        }
-    }))
+    client.health(request).await
 }
 
 fn to_view(status: api::StatusResponse) -> StatusView {

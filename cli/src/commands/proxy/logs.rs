@@ -1,11 +1,10 @@
 //! `maille proxy logs`: a sidecar's log, or one pod's lines in the log of its node's daemon.
 
 use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::kubernetes::objects::{ObjectExt, Pod};
 use cli_core::kubernetes::{Kubernetes, pod};
 use cli_core::printer::print_data;
-use cli_core::util::json::ValueExt;
 use futures_util::{AsyncBufReadExt, StreamExt, stream};
-use serde_json::Value;
 use xds_api::enrolment::DAEMON_NAME;
 
 pub(super) async fn print(
@@ -16,7 +15,7 @@ pub(super) async fn print(
 ) -> Outcome {
     let not_found = |message: String, hint: &str| Failure::new(Exit::NotFound, message).hint(hint);
     let target = kubernetes
-        .get(&format!("/api/v1/namespaces/{namespace}/pods/{name}"))
+        .get_as::<Pod>(&format!("/api/v1/namespaces/{namespace}/pods/{name}"))
         .await?;
     let target = target.ok_or_else(|| {
         not_found(
@@ -24,7 +23,7 @@ pub(super) async fn print(
             "select its namespace with -n",
         )
     })?;
-    let name = pod::name(&target);
+    let name = target.qualified_name();
     let (pods, container, filter) = if pod::enrolment(&target).is_some() {
         // Every line of a proxy has its pod's name in quotes.
         (
@@ -66,13 +65,13 @@ pub(super) async fn print(
 }
 
 /// Returns the daemon pods of a pod's node, oldest first. During an upgrade, there are several.
-async fn daemons(kubernetes: &Kubernetes, pod: &Value) -> Outcome<Vec<Value>> {
-    let node = pod["spec"]["nodeName"].text();
+async fn daemons(kubernetes: &Kubernetes, pod: &Pod) -> Outcome<Vec<Pod>> {
+    let node = pod::node_name(pod).unwrap_or_default();
     let path = format!(
         "/api/v1/pods?labelSelector=app.kubernetes.io%2Fname%3D{DAEMON_NAME}\
          &fieldSelector=spec.nodeName%3D{node},status.phase%3DRunning"
     );
-    let mut daemons = kubernetes.list(&path).await?;
-    daemons.sort_by_key(|it| it["metadata"]["creationTimestamp"].text().to_owned());
+    let mut daemons = kubernetes.list_as::<Pod>(&path).await?;
+    daemons.sort_by_key(|it| it.metadata.creation_timestamp.clone());
     Ok(daemons)
 }

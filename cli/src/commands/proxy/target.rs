@@ -2,6 +2,7 @@
 
 use cli_core::failure::{Exit, Failure, Outcome};
 use cli_core::kubernetes::Kubernetes;
+use cli_core::kubernetes::objects::{ObjectExt, Pod};
 use cli_core::kubernetes::pod;
 use cli_core::printer::{eprint, pluralize};
 use cli_core::util::json::ValueExt;
@@ -50,12 +51,12 @@ pub(super) async fn pod_name(
         return Err(not_found("has no selector", "pass the name of a pod"));
     }
     let path = format!("/api/v1/namespaces/{namespace}/pods?labelSelector={selector}");
-    let mut pods = kubernetes.list(&path).await?;
+    let mut pods = kubernetes.list_as::<Pod>(&path).await?;
     pods.retain(|one| pod::is_active(one) && pod::is_injected(one));
     let best = pods
         .iter()
-        .min_by_key(|one| (!pod::is_ready(one), one["status"]["phase"] != "Running"));
-    let name = best.and_then(|one| one["metadata"]["name"].as_str());
+        .min_by_key(|one| (!pod::is_ready(one), pod::phase(one) != Some("Running")));
+    let name = best.map(Pod::name);
     let name = name.ok_or_else(|| {
         not_found(
             "has no pod with a sidecar",

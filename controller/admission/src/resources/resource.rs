@@ -2,8 +2,6 @@
 //!
 //! An amount is an integer in thousandths of the resource's unit, as the API server compares them.
 
-use crate::settings::amount;
-
 /// One millicore.
 pub(super) const MILLICORE: u64 = 1;
 /// One CPU.
@@ -93,5 +91,5 @@ impl Resource {
 
 /// Parses a Kubernetes quantity. Amounts beyond 16 PiB saturate.
 pub(super) fn parse(quantity: &str) -> Option<u64> {
-    amount(quantity).map(|units| (units * 1_000.0).round() as u64)
+    xds_api::quantity::parse(quantity).map(|units| (units * 1_000.0).round() as u64)
 }

@@ -194,7 +194,6 @@ mod tests {
     #[test]
     fn a_route_that_leads_past_a_policy_causes_a_warning() {
         let mut log = TestLog::new();
-        log.set_level(xds_api::node::LEVEL);
         let policy = "{apiVersion: maille.dev/v1alpha1, kind: RateLimitPolicy, metadata: {name: p}, spec: {targetRef: {name: web}, total: {requests: 1}}}";
         let objects = [&*service("web"), &service("next"), policy].concat();
         log.put(&objects).into_result().unwrap();

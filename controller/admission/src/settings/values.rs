@@ -88,33 +88,10 @@ fn comma_list(text: &str, read: impl Fn(&str) -> Result<String, String>) -> Resu
 
 /// Accepts a non-negative Kubernetes `resource.Quantity`.
 pub(super) fn quantity(text: &str) -> Result<String, String> {
-    match amount(text) {
+    match xds_api::quantity::parse(text) {
         Some(_) => Ok(text.to_owned()),
         None => Err(format!("`{text}` is not a quantity such as 100m or 64Mi")),
     }
-}
-
-/// Returns the value of a quantity, or `None` if `text` is not one.
-pub(crate) fn amount(text: &str) -> Option<f64> {
-    let number = text.trim_end_matches(|c: char| !c.is_ascii_digit() && c != '.');
-    let (number, suffix) = text.split_at(number.len());
-    let (number, factor) = match number.split_once(['e', 'E']) {
-        Some((number, exponent)) if suffix.is_empty() => {
-            (number, 10_f64.powi(exponent.parse::<i8>().ok()?.into()))
-        }
-        _ => (number, factor(suffix)?),
-    };
-    let is_plain = number.chars().all(|c| c.is_ascii_digit() || c == '.');
-    let number = number.parse::<f64>().ok().filter(|_| is_plain)?;
-    Some(number * factor)
-}
-
-fn factor(suffix: &str) -> Option<f64> {
-    let decimal = ["n", "u", "m", "", "k", "M", "G", "T", "P", "E"];
-    let binary = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
-    let position = |suffixes: &[&str]| suffixes.iter().position(|item| *item == suffix);
-    let decimal_factor = position(&decimal).map(|position| 1000_f64.powi(position as i32 - 3));
-    decimal_factor.or_else(|| position(&binary).map(|position| 1024_f64.powi(position as i32 + 1)))
 }
 
 /// Parses a duration such as `30s` or `2m`, up to a maximum.

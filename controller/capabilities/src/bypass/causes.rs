@@ -95,7 +95,7 @@ impl<'a> BypassFinder<'a> {
             other.name.namespace == policy.name.namespace
                 && !other.is_audit()
                 && self.covers_hop(other, hop)
-                && has_same_effect(mesh, policy, other)
+                && has_same_effect(policy, other)
         })
     }
 

@@ -3,8 +3,6 @@
 
 mod random;
 
-use xds_api::node::LEVEL;
-
 use super::*;
 use controller_model::testing::{TestLog, instance};
 use controller_model::{Command, Instance, MeshMode};
@@ -60,7 +58,6 @@ fn mesh(objects: &[String]) -> Mesh {
 /// `v1` selects the workload of `web` by another label, `idle` has none, and `bare` no sidecar.
 fn log(objects: &[String]) -> TestLog {
     let mut log = TestLog::new();
-    log.set_level(LEVEL);
     let services = [
         ("web", "app: web", 8080),
         ("v1", "version: web", 8080),
@@ -518,50 +515,6 @@ fn a_search_for_overlaps_that_reaches_its_limit_is_reported() {
         let found = crate::warnings(&mesh, &mesh.parsed(&key).unwrap());
         let has_warning = found.iter().any(|it| it.1.contains("too many rules"));
         assert_eq!(has_warning, is_reported, "{found:?}");
-    }
-}
-
-#[test]
-fn a_gateway_of_level_3_is_named_if_a_policy_must_cover_another_rule() {
-    let proxies = crate::LimitedProxies::new(&[xds_api::maille::v1::Proxy {
-        node: "shop/edge".to_owned(),
-        kind: "maille-proxy".to_owned(),
-        controller: "c1".to_owned(),
-        max_level: 3,
-        ..Default::default()
-    }]);
-    let route = |name: &str, parents: &str, condition: &str| {
-        let rule = format!("matches: [{{{condition}}}], {}", backends(&["web"]));
-        let spec = format!("{parents}, rules: [{{{rule}}}]");
-        object(Kind::HttpRoute, name, &spec)
-    };
-    let jwt = format!("targetRef: {{kind: HTTPRoute, name: admin}}, {JWT}");
-    let (public, canary) = ("path: {value: /public}", "headers: [{name: a, value: b}]");
-    let detached = "parentRefs: [{name: edge, sectionName: gone}]";
-    for (parents, other, expected) in [
-        (AT_EDGE, public, 0),
-        (AT_EDGE, canary, 1),
-        (detached, canary, 1),
-    ] {
-        let mut log = log(&[
-            object(Kind::JwtPolicy, "admin", &jwt),
-            route("admin", AT_EDGE, "path: {value: /}"),
-            route("other", AT_EDGE, other),
-        ]);
-        let replica = Instance {
-            name: Name::new("shop", "edge"),
-            identity: "spiffe://test.mesh/ns/shop/sa/edge-maille".to_owned(),
-            ..instance("edge", 1)
-        };
-        log.run(Command::Register(replica)).into_result().unwrap();
-        // Only Kubernetes stores a detached route.
-        let admin = route("admin", parents, "path: {value: /}");
-        let admin = controller_model::manifest::read([("admin.yaml", admin.as_str())]).objects;
-        let mesh = &log.state.mesh().with_object(admin[0].object.clone());
-        let key = ObjectKey::new(Kind::Gateway, Name::new("shop", "edge"));
-        let found = proxies.warnings(mesh, &mesh.parsed(&key).unwrap());
-        assert_eq!(found.len(), expected, "{found:?}");
-        assert!(crate::may_have_gaps(mesh, Kind::Gateway));
     }
 }
 

@@ -28,23 +28,22 @@ const TLS: (&str, &str) = (
     "targetRefs: [{group: maille.dev, kind: ExternalService, name: default}], validation: {hostname: a.api.test, wellKnownCACertificates: System}",
 );
 
-/// Returns a mesh in which the Service `web` has a workload for each kind of client. The Envoys and
-/// the gRPC application have agents of feature level 1.
-fn mesh(level: u32) -> (TestLog, LimitedProxies) {
-    mesh_with(level, Protocol::Http2)
+/// Returns a mesh in which the Service `web` has a workload for each kind of client. The proxy
+/// `old` and the agents of the Envoys and of the gRPC application are of the previous release.
+fn mesh() -> (TestLog, LimitedProxies) {
+    mesh_with(Protocol::Http2)
 }
 
-fn mesh_with(level: u32, protocol: Protocol) -> (TestLog, LimitedProxies) {
+fn mesh_with(protocol: Protocol) -> (TestLog, LimitedProxies) {
     let mut log = TestLog::new();
-    log.set_level(level);
     log.put(SERVICES).into_result().unwrap();
     let mut streams = Vec::new();
     for (name, mode, kind, version, max_level) in [
-        ("new", MeshMode::Native, "maille-proxy", "0.2.0", 2),
-        ("old", MeshMode::Native, "maille-proxy", "0.1.0", 1),
-        ("envoy", MeshMode::Envoy, "envoy", "1.40.0", 1),
-        ("old-envoy", MeshMode::Envoy, "envoy", "1.39.2", 1),
-        ("grpc", MeshMode::Grpc, "gRPC Go", "1.80.0", 1),
+        ("new", MeshMode::Native, "maille-proxy", "", LEVEL),
+        ("old", MeshMode::Native, "maille-proxy", "", LEVEL - 1),
+        ("envoy", MeshMode::Envoy, "envoy", "1.40.0", LEVEL - 1),
+        ("old-envoy", MeshMode::Envoy, "envoy", "1.39.2", LEVEL - 1),
+        ("grpc", MeshMode::Grpc, "gRPC Go", "1.80.0", LEVEL - 1),
     ] {
         let mesh = mode as i32;
         let registered = Command::Register(Instance {
@@ -69,7 +68,6 @@ fn mesh_with(level: u32, protocol: Protocol) -> (TestLog, LimitedProxies) {
             Proxy {
                 kind,
                 version,
-                max_level: 0,
                 ..native.clone()
             },
             native,
@@ -96,8 +94,8 @@ fn store(log: &mut TestLog, objects: &[(&str, &str)]) -> AnyObject {
 
 /// Checks the workloads that deny traffic for the last object, and those that ignore it.
 #[track_caller]
-fn check(level: u32, objects: &[(&str, &str)], denying: &str, ignoring: &str) {
-    let (mut log, proxies) = mesh(level);
+fn check(objects: &[(&str, &str)], denying: &str, ignoring: &str) {
+    let (mut log, proxies) = mesh();
     let object = store(&mut log, objects);
     let gaps = proxies.gaps(log.state.mesh(), &object);
     let names = [true, false].map(|denies| {
@@ -112,69 +110,45 @@ fn check(level: u32, objects: &[(&str, &str)], denying: &str, ignoring: &str) {
 #[test]
 fn security_policies_name_the_servers_that_fail_closed() {
     let jwt = |service: &str| format!("targetRef: {{name: {service}}}, {JWT}");
-    check(LEVEL, &[("JWTPolicy", &jwt("web"))], "old grpc", "");
-    check(LEVEL, &[("JWTPolicy", &jwt("idle"))], "", "");
+    check(&[("JWTPolicy", &jwt("web"))], "grpc", "");
+    check(&[("JWTPolicy", &jwt("idle"))], "", "");
     let authorization = |spec: &str, denying: &str| {
-        check(LEVEL, &[("AuthorizationPolicy", spec)], denying, "");
+        check(&[("AuthorizationPolicy", spec)], denying, "");
     };
     let hosts = "rules: [{to: [{hosts: [a.test]}]}]";
-    authorization(hosts, "old");
+    authorization(hosts, "");
     let audited = format!("audit: true, {hosts}");
-    check(LEVEL, &[("AuthorizationPolicy", &audited)], "", "old");
+    check(&[("AuthorizationPolicy", &audited)], "", "");
     authorization(
         &format!("selector: {{matchLabels: {{app: idle}}}}, {hosts}"),
         "",
     );
     authorization("rules: [{to: [{paths: [/a], notPorts: [81]}]}]", "");
     let networks = "from: [{networks: [10.0.0.0/8]}]";
-    authorization(&format!("rules: [{{{networks}}}]"), "old old-envoy envoy");
+    authorization(&format!("rules: [{{{networks}}}]"), "envoy old-envoy");
     authorization(
         &format!("rules: [{{{networks}, to: [{{ports: [8080]}}]}}]"),
-        "old",
+        "",
     );
     authorization(
         &format!("targetRef: {{name: web, port: 80}}, rules: [{{{networks}}}]"),
-        "old",
+        "",
     );
 }
 
 #[test]
-fn proxies_of_level_3_are_named_for_selectors_and_token_types() {
-    let (mut log, _) = mesh(LEVEL);
-    let proxies = LimitedProxies::new(&[Proxy {
-        node: "shop/new".to_owned(),
-        kind: "maille-proxy".to_owned(),
-        controller: "c1".to_owned(),
-        max_level: 3,
-        ..Proxy::default()
-    }]);
-    let selector = "selector: {matchLabels: {app: web}}";
-    let typed = JWT.replace("audiences", "tokenTypes: [jwt], audiences");
-    for (kind, spec, expected) in [
-        (
-            "JWTPolicy",
-            format!("{selector}, {JWT}"),
-            "deny all traffic to other ports",
-        ),
-        (
-            "JWTPolicy",
-            format!("targetRef: {{name: web}}, {typed}"),
-            "reject all tokens",
-        ),
-        (
-            "RateLimitPolicy",
-            format!("{selector}, total: {{requests: 1}}"),
-            "without the limit",
-        ),
-    ] {
-        let object = store(&mut log, &[(kind, &spec)]);
-        let warnings = proxies.warnings(log.state.mesh(), &object);
-        assert!(
-            warnings.len() == 1 && warnings[0].1.contains(expected),
-            "{warnings:?}"
-        );
-    }
-    let object = store(&mut log, &[("JWTPolicy", &format!("{selector}, {JWT}"))]);
+fn only_native_proxies_of_the_previous_release_are_old() {
+    let (log, proxies) = mesh();
+    let found = proxies.without_agents(log.state.mesh());
+    let old = found.filter(|(client, _)| *client == LimitedClient::OldProxy);
+    assert_eq!(Vec::from_iter(old.map(|(_, it)| &*it.name)), ["old"]);
+}
+
+#[test]
+fn a_selector_that_covers_an_opaque_port_gets_a_warning() {
+    let (mut log, _) = mesh();
+    let spec = format!("selector: {{matchLabels: {{app: web}}}}, {JWT}");
+    let object = store(&mut log, &[("JWTPolicy", &spec)]);
     let warnings = super::super::warnings(log.state.mesh(), &object);
     assert!(
         warnings.iter().any(|it| it.1.contains("port 8081 of")),
@@ -185,78 +159,67 @@ fn proxies_of_level_3_are_named_for_selectors_and_token_types() {
 #[test]
 fn envoys_that_admit_more_than_a_sidecar_are_named() {
     let jwt = format!("targetRef: {{name: web}}, {JWT}");
-    check(3, &[("JWTPolicy", &jwt)], "old grpc", "old-envoy envoy");
     let scoped = jwt.replace("audiences:", "audienceClaims: [scope], audiences:");
-    check(
-        LEVEL,
-        &[("JWTPolicy", &scoped)],
-        "old grpc new",
-        "old-envoy envoy",
-    );
+    check(&[("JWTPolicy", &scoped)], "grpc", "envoy old-envoy");
     let external = "targetRef: {name: web}, backendRef: {name: idle, port: 80}, protocol: GRPC";
     check(
-        LEVEL,
         &[("ExternalAuthPolicy", external)],
-        "old new old-envoy grpc",
+        "old-envoy grpc",
         "envoy",
     );
 }
 
 #[test]
-fn rate_limits_fail_open_once_the_upgrade_is_finalized() {
+fn rate_limits_fail_open() {
     let limit = "targetRef: {name: web}, total: {requests: 5}";
+    check(&[("RateLimitPolicy", limit)], "", "old-envoy grpc");
     check(
-        LEVEL,
-        &[("RateLimitPolicy", limit)],
-        "",
-        "old old-envoy grpc",
-    );
-    check(2, &[("RateLimitPolicy", limit)], "old old-envoy grpc", "");
-    check(
-        2,
         &[("RateLimitPolicy", &format!("audit: true, {limit}"))],
         "",
-        "old old-envoy grpc",
+        "old-envoy grpc",
     );
 }
 
 #[test]
 fn egress_names_the_clients_that_cannot_reach_a_listed_destination() {
-    check(LEVEL, &[EXTERNAL], "", "");
-    check(LEVEL, &[DENY_EGRESS], "", "");
-    check(LEVEL, &[DENY_EGRESS, EXTERNAL], "old", "");
-    check(LEVEL, &[WILDCARD, DENY_EGRESS], "old old-envoy envoy", "");
-    check(LEVEL, &[EXTERNAL, TLS], "", "old");
-    check(LEVEL, &[WILDCARD, TLS], "old-envoy envoy", "old");
-    let route = "parentRefs: [{kind: Service, name: web, port: 80}], rules: [{backendRefs: [{group: maille.dev, kind: ExternalService, name: default, port: 80}]}]";
-    check(LEVEL, &[EXTERNAL, ("HTTPRoute", route)], "old", "");
+    check(&[EXTERNAL], "", "");
+    check(&[DENY_EGRESS], "", "");
+    check(&[DENY_EGRESS, EXTERNAL], "", "");
+    check(&[WILDCARD, DENY_EGRESS], "envoy old-envoy", "");
+    check(&[EXTERNAL, TLS], "", "");
+    check(&[WILDCARD, TLS], "envoy old-envoy", "");
 }
 
 #[test]
 fn an_object_names_only_the_proxies_of_its_namespace() {
-    let (mut log, mut proxies) = mesh(LEVEL);
+    let (mut log, mut proxies) = mesh();
     proxies
         .0
-        .insert((LimitedClient::OldSidecar, Name::new("bank", "vault")));
-    let fault = "targetRef: {name: web}, reset: {percent: 5}";
-    let object = store(&mut log, &[("FaultPolicy", fault)]);
-    let gaps = proxies.gaps(log.state.mesh(), &object);
-    assert!(
-        gaps[0]
-            .message_for(&object)
-            .contains("(shop/old and 1 more)")
-    );
-    assert!(gaps[0].message().contains("(bank/vault, shop/old)"));
+        .insert((LimitedClient::Envoy, Name::new("bank", "vault")));
+    let in_shop = store(&mut log, &[EXTERNAL]);
+    let tracing = "tracing: {collector: {name: web, namespace: shop, port: 80}, protocol: http}";
+    let settings = store(&mut log, &[("MeshSettings", tracing)]);
+    let gaps = proxies.gaps(log.state.mesh(), &settings);
+    let message = gaps[0].message_for(&in_shop);
+    assert!(message.contains("(shop/envoy and 1 more)"), "{message}");
+    assert!(gaps[0].message().contains("(bank/vault, shop/envoy)"));
 }
 
 #[test]
 fn an_envoy_in_front_of_http1_is_reported_for_policies_about_requests() {
-    let (mut log, proxies) = mesh_with(LEVEL, Protocol::Http1);
-    for (rule, expected) in [("to: [{paths: [/a]}]", 2), ("to: [{ports: [8080]}]", 0)] {
+    let (mut log, proxies) = mesh_with(Protocol::Http1);
+    for (rule, expected) in [("to: [{paths: [/a]}]", 1), ("to: [{ports: [8080]}]", 0)] {
         let spec = format!("rules: [{{{rule}}}]");
         let object = store(&mut log, &[("AuthorizationPolicy", &spec)]);
         let warnings = proxies.warnings(log.state.mesh(), &object);
-        let found = warnings.iter().filter(|(_, it)| it.contains("HTTP/1.0"));
-        assert_eq!(found.count(), expected, "{warnings:?}");
+        let found = Vec::from_iter(warnings.iter().filter(|(_, it)| it.contains("HTTP/1.0")));
+        assert_eq!(found.len(), expected, "{warnings:?}");
+        for (_, text) in found {
+            assert!(
+                text.starts_with("Envoy proxies (shop/envoy, shop/old-envoy)"),
+                "{text}"
+            );
+            assert!(!text.contains("upgrade"), "{text}");
+        }
     }
 }

@@ -2,47 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use xds_api::node::PROTECTION_LEVEL;
-
 use crate::auth::routes::routed_authorizer;
-use crate::gateways::overlaps::{RuleOverlap, rule_overlaps};
-use crate::gateways::{name_of, serves};
-use controller_model::gateway::resolve;
+use crate::gateways::name_of;
 use controller_model::kinds::authorization_policy::AuthorizationRule;
 use controller_model::kinds::external_service::EgressMode;
 use controller_model::kinds::policy_target::{PolicyTarget, TargetKind};
 use controller_model::policies::egress::ExternalTarget;
 use controller_model::{AnyObject, Kind, Mesh, Name, ObjectKey, Protocol, in_namespace};
-
-/// Returns whether a workload serves a Gateway at which a policy covers another rule's requests.
-pub(super) fn has_overlapping_rules(mesh: &Mesh, object: &AnyObject, workload: &Name) -> bool {
-    let name = name_of(object);
-    if mesh.level() < PROTECTION_LEVEL || !serves(mesh, workload, &name) {
-        return false;
-    }
-    let overlaps = rule_overlaps(mesh, &name).found;
-    overlaps.iter().any(RuleOverlap::widens_policy)
-        || resolve(mesh, &name)
-            .is_some_and(|gateway| mesh.routes().any(|it| gateway.is_closed_by(mesh, &it)))
-}
-
-/// Returns whether a workload enforces a policy, as a server or as a proxy of a Gateway.
-pub(super) fn is_server_or_gateway(mesh: &Mesh, object: &AnyObject, workload: &Name) -> bool {
-    let key = ObjectKey::new(object.kind(), name_of(object));
-    let gateways = match object.route() {
-        Some(_) => mesh.gateways_of(&key),
-        None => mesh.gateways_targeted_by(&key),
-    };
-    is_server(mesh, object, workload) || gateways.iter().any(|it| serves(mesh, workload, it))
-}
-
-pub(super) fn is_server_before_finalization(
-    mesh: &Mesh,
-    object: &AnyObject,
-    workload: &Name,
-) -> bool {
-    mesh.level() < PROTECTION_LEVEL && is_server(mesh, object, workload)
-}
 
 /// Returns whether a workload enforces a policy on its inbound traffic.
 pub(crate) fn is_server(mesh: &Mesh, object: &AnyObject, workload: &Name) -> bool {

@@ -20,40 +20,30 @@ use controller_model::{Kind, Mesh, Name, ObjectKey};
 
 /// The overlaps at a Gateway.
 #[derive(Debug, Default)]
-pub struct GatewayOverlaps {
-    pub found: Vec<RuleOverlap>,
+pub(crate) struct GatewayOverlaps {
+    pub(crate) found: Vec<RuleOverlap>,
     /// The protected routes that may have more, because their search reached its limit.
-    pub unfinished: BTreeSet<ObjectKey>,
+    pub(crate) unfinished: BTreeSet<ObjectKey>,
 }
 
 /// A rule that can take requests of a protected rule, and is no exception from it.
 #[derive(Clone, Debug)]
-pub struct RuleOverlap {
+pub(crate) struct RuleOverlap {
     /// The protected route, and the index of its rule.
-    pub protected: (ObjectKey, usize),
+    pub(crate) protected: (ObjectKey, usize),
     /// The route and the rule that take the requests.
-    pub taker: (ObjectKey, usize),
+    pub(crate) taker: (ObjectKey, usize),
     /// The restrictions that only the protected rule has. Never empty.
-    pub lacking: Vec<Restriction>,
-    pub taken: TakenRequests,
-    pub sharing: SharedBackend,
+    pub(crate) lacking: Vec<Restriction>,
+    pub(crate) taken: TakenRequests,
+    pub(crate) sharing: SharedBackend,
     /// The taker's backend that is nearest to those of the protected rule.
-    pub backend: ServicePortName,
-}
-
-impl RuleOverlap {
-    /// Returns whether only gateways of feature level 4 apply a policy to the taken requests.
-    pub fn widens_policy(&self) -> bool {
-        self.sharing == SharedBackend::Service
-            && self.taken > TakenRequests::Paths
-            && !self.protected.0.kind().routes_connections()
-            && self.lacking.iter().any(Restriction::covers_overlaps)
-    }
+    pub(crate) backend: ServicePortName,
 }
 
 /// The requests of a protected rule that another rule takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum TakenRequests {
+pub(crate) enum TakenRequests {
     /// None, but it rewrites other paths to those of the protected rule.
     Rewritten,
     /// Other spellings of the path or the method.
@@ -68,7 +58,7 @@ pub enum TakenRequests {
 
 /// The relation between the backends of two rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum SharedBackend {
+pub(crate) enum SharedBackend {
     Unrelated,
     /// Two Service ports lead to the same port of some workloads.
     Workloads,
@@ -100,7 +90,7 @@ impl AttachedRoute<'_> {
 }
 
 /// Returns the overlaps at a Gateway in which a backend is shared, or a whole match is taken.
-pub fn rule_overlaps(mesh: &Mesh, gateway: &Name) -> GatewayOverlaps {
+pub(crate) fn rule_overlaps(mesh: &Mesh, gateway: &Name) -> GatewayOverlaps {
     let mut overlaps = GatewayOverlaps::default();
     let Some(gateway) = resolve(mesh, gateway) else {
         return overlaps;

@@ -3,18 +3,16 @@
 //! Each comparison names all fields of a spec or compares all the rest, so that a new field cannot
 //! be forgotten.
 
-use xds_api::node::REVIEW_LEVEL;
-
 use crate::gateways::name_of;
+use controller_model::AnyObject;
 use controller_model::kinds::{
     AuthorizationPolicySpec, BasicAuthPolicySpec, ExternalAuthPolicySpec, HttpPolicySpec,
     JwtPolicySpec, RateLimitPolicySpec,
 };
 use controller_model::policies::server_policy::{ServerPolicy, ServerSpec};
-use controller_model::{AnyObject, Mesh};
 
 /// Returns whether `second` rejects the requests that `first` does, wherever it applies.
-pub fn is_copy(mesh: &Mesh, first: &AnyObject, second: &AnyObject) -> bool {
+pub fn is_copy(first: &AnyObject, second: &AnyObject) -> bool {
     match (first, second) {
         (AnyObject::AuthorizationPolicy(first), AnyObject::AuthorizationPolicy(second)) => {
             let AuthorizationPolicySpec {
@@ -49,18 +47,14 @@ pub fn is_copy(mesh: &Mesh, first: &AnyObject, second: &AnyObject) -> bool {
             let names = [first, second].map(name_of);
             let policies =
                 ServerPolicy::new(&names[0], first).zip(ServerPolicy::new(&names[1], second));
-            policies.is_some_and(|(first, second)| has_same_effect(mesh, &first, &second))
+            policies.is_some_and(|(first, second)| has_same_effect(&first, &second))
         }
     }
 }
 
 /// Like [`is_copy`], for two different ports. Authorization depends on the port, so it is never the
 /// same here.
-pub(crate) fn has_same_effect(
-    mesh: &Mesh,
-    first: &ServerPolicy<'_>,
-    second: &ServerPolicy<'_>,
-) -> bool {
+pub(crate) fn has_same_effect(first: &ServerPolicy<'_>, second: &ServerPolicy<'_>) -> bool {
     match (first.spec, second.spec) {
         (ServerSpec::Jwt(original), ServerSpec::Jwt(copy)) => {
             let JwtPolicySpec {
@@ -81,7 +75,7 @@ pub(crate) fn has_same_effect(
                 && *claim_headers == copy.claim_headers
                 && *token_sources == copy.token_sources
                 && (*optional || !copy.optional)
-                && (!keeps_streams_open || mesh.level() < REVIEW_LEVEL)
+                && !keeps_streams_open
         }
         (ServerSpec::ExternalAuth(original), ServerSpec::ExternalAuth(copy)) => {
             let ExternalAuthPolicySpec {

@@ -26,8 +26,7 @@ pub fn is_protected(
 ) -> bool {
     let ServerSpec::Authorization(spec) = policy.spec else {
         return backend.policies().any(|other| {
-            other.is(policy)
-                || (other.route_target().is_none() && has_same_effect(mesh, policy, other))
+            other.is(policy) || (other.route_target().is_none() && has_same_effect(policy, other))
         });
     };
     sources.iter().all(|source| match spec.action {

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
+use maille_process::config::FieldReader;
 use serde::Serialize;
 
 use xds_api::ports;
 
 use super::naming::{parse_host_port, parse_trust_domain};
-use super::reader::{self, FieldReader};
+use super::reader;
 use super::resolve::{check_overlaps, read_socket_address};
 use super::{ConfigError, ListenAddresses};
 
@@ -143,15 +144,15 @@ pub(super) fn read_webhook(
     other_ports: &ListenAddresses,
     has_kubernetes: bool,
 ) -> Option<WebhookConfig> {
-    let mut fields = file.optional_section("webhook")?;
+    let mut fields = file.nonempty_mapping("webhook")?;
     let (listen, line) = read_socket_address(&mut fields, "listen", ports::WEBHOOK);
     if !has_kubernetes {
         let text = "requires `kubernetes`, because the Kubernetes API server calls the webhook";
-        file.reject("webhook", line, text);
+        file.error_at("webhook", line, text);
     }
     let used = other_ports.named();
-    check_overlaps(listen, &used, |text| fields.reject("listen", line, text));
-    let service = fields.string("service");
+    check_overlaps(listen, &used, |text| fields.error_at("listen", line, text));
+    let service = fields.text("service");
     fields.finish();
     let service = match service {
         None => DEFAULT_SERVICE.to_owned(),
@@ -173,18 +174,18 @@ fn parse_service(text: &str) -> Result<String, String> {
 
 /// Reads the `injection` section. Its absence is an error if `required` is set.
 pub(super) fn read_injection(file: &mut FieldReader, required: bool) -> Option<InjectionConfig> {
-    let Some(mut fields) = file.optional_section("injection") else {
+    let Some(mut fields) = file.nonempty_mapping("injection") else {
         if required {
             let text =
                 "is missing: configure sidecar injection (proxyImage, initImage, controllers)";
-            file.reject("injection", 0, text);
+            file.error("injection", text);
         }
         return None;
     };
     let proxy_image = fields.required("proxyImage", "set it to the sidecar image");
     let hint = "set it to the image of maille-init, which redirects traffic";
     let init_image = fields.required("initImage", hint);
-    let envoy_image = fields.string("envoyImage");
+    let envoy_image = fields.text("envoyImage");
     let image_pull_policy = fields.parse("imagePullPolicy", str::parse);
     let controllers = read_controllers(&mut fields);
     let resolvers = read_resolvers(&mut fields);
@@ -197,9 +198,9 @@ pub(super) fn read_injection(file: &mut FieldReader, required: bool) -> Option<I
             .map(|()| text.to_owned())
     });
     let node_daemon = fields
-        .optional_section("nodeDaemon")
+        .nonempty_mapping("nodeDaemon")
         .and_then(read_node_daemon);
-    let defaults = fields.string_map("defaults");
+    let defaults = fields.text_map("defaults");
     fields.finish();
     Some(InjectionConfig {
         proxy_image: proxy_image?.value,
@@ -224,8 +225,8 @@ fn read_node_daemon(mut fields: FieldReader) -> Option<NodeDaemonConfig> {
         "set it to the namespace of the chart maille-node",
     );
     let excluded = fields
-        .strings("excludedNamespaces")
-        .map(|list| list.parse_each(|text| parse(text)));
+        .texts("excludedNamespaces")
+        .map(|list| list.parse_each(parse));
     fields.finish();
     Some(NodeDaemonConfig {
         namespace: namespace?.parse(parse)?,
@@ -234,19 +235,19 @@ fn read_node_daemon(mut fields: FieldReader) -> Option<NodeDaemonConfig> {
 }
 
 fn read_controllers(fields: &mut FieldReader) -> Vec<String> {
-    let Some(list) = fields.strings("controllers") else {
+    let Some(list) = fields.texts("controllers") else {
         let text = "is missing: list the `host:port` addresses at which pods reach the controllers";
-        fields.reject("controllers", 0, text);
+        fields.error("controllers", text);
         return Vec::new();
     };
     if list.value.is_empty() {
         list.reject("must list at least one controller");
     }
-    list.parse_each(|text| parse_host_port(text))
+    list.parse_each(parse_host_port)
 }
 
 fn read_resolvers(fields: &mut FieldReader) -> Option<Vec<IpAddr>> {
     let invalid = |text: &str| format!("`{text}` is not an IP address");
-    let list = fields.strings("resolvers")?;
+    let list = fields.texts("resolvers")?;
     Some(list.parse_each(|text| text.parse().map_err(|_| invalid(text))))
 }

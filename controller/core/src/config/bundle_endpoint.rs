@@ -5,11 +5,11 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use maille_process::config::FieldReader;
 use serde::Serialize;
 use xds_api::ports;
 
 use super::ListenAddresses;
-use super::reader::FieldReader;
 use super::resolve::{check_overlaps, read_duration, read_socket_address};
 
 /// The interval that SPIFFE's clients use by default.
@@ -41,13 +41,13 @@ pub(super) fn read(
     file: &mut FieldReader,
     other: &ListenAddresses,
 ) -> Option<BundleEndpointConfig> {
-    let mut fields = file.optional_section("bundleEndpoint")?;
+    let mut fields = file.nonempty_mapping("bundleEndpoint")?;
     let (listen, line) = read_socket_address(&mut fields, "listen", ports::CONTROLLER_BUNDLE);
     check_overlaps(listen, &other.named(), |text| {
-        fields.reject("listen", line, text)
+        fields.error_at("listen", line, text)
     });
     let refresh_hint = read_duration(&mut fields, "refreshHint", REFRESH_HINT_RANGE, "1s to 12h");
-    let files = match (fields.string("certificate"), fields.string("key")) {
+    let files = match (fields.text("certificate"), fields.text("key")) {
         (Some(certificate), Some(key)) => Some(ServerCertificateFiles {
             certificate: certificate.value.into(),
             key: key.value.into(),

@@ -4,9 +4,9 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use maille_process::config::FieldReader;
 use serde::Serialize;
 
-use super::reader::FieldReader;
 use super::resolve::read_duration;
 use super::subject::RequestSubject;
 use controller_model::kinds::fields::key_url::KeyUrl;
@@ -90,8 +90,8 @@ pub(super) fn read(
     has_root: bool,
     has_kubernetes: bool,
 ) -> Option<ExternalCaConfig> {
-    let mut fields = file.optional_section("externalCA")?;
-    let reject = |text: &str| file.reject("externalCA", 0, text);
+    let mut fields = file.nonempty_mapping("externalCA")?;
+    let reject = |text: &str| file.error("externalCA", text);
     if has_root {
         reject("conflicts with `root`; remove one of the two");
     }
@@ -99,11 +99,11 @@ pub(super) fn read(
     let lifetime = lifetime.unwrap_or(LIFETIME);
     let renew_before = read_duration(&mut fields, "renewBefore", RENEW_BEFORE_RANGE, "2d or more");
     if renew_before.is_some_and(|margin| margin >= lifetime) {
-        fields.reject("renewBefore", 0, "must be less than `lifetime`");
+        fields.error("renewBefore", "must be less than `lifetime`");
     }
     let subject = fields.parse("subject", str::parse);
-    let vault = fields.optional_section("vault");
-    let cert_manager = fields.optional_section("certManager");
+    let vault = fields.nonempty_mapping("vault");
+    let cert_manager = fields.nonempty_mapping("certManager");
     fields.finish();
     let signer = match (vault, cert_manager) {
         (Some(vault), None) => SignerConfig::Vault(read_vault(vault)?),
@@ -132,17 +132,17 @@ fn read_vault(mut fields: FieldReader) -> Option<VaultConfig> {
     let path = fields.required("path", "for example `pki/root/sign-intermediate`");
     let path = path.and_then(|field| field.parse(parse_signing_path));
     let namespace = fields.parse("namespace", parse_path);
-    let ca_file = fields.string("caFile").map(|field| field.value.into());
-    let token = fields.string("tokenFile");
+    let ca_file = fields.text("caFile").map(|field| field.value.into());
+    let token = fields.text("tokenFile");
     let logins = [
         token.map(|field| Some(VaultLogin::TokenFile(field.value.into()))),
-        fields.optional_section("appRole").map(read_app_role),
-        fields.optional_section("jwt").map(read_jwt),
+        fields.nonempty_mapping("appRole").map(read_app_role),
+        fields.nonempty_mapping("jwt").map(read_jwt),
     ];
     let mut logins: Vec<_> = logins.into_iter().flatten().collect();
     if logins.len() != 1 {
         let text = "set exactly one of `tokenFile`, `appRole` and `jwt`";
-        fields.reject("tokenFile", 0, text);
+        fields.error("tokenFile", text);
     }
     fields.finish();
     Some(VaultConfig {
@@ -187,7 +187,7 @@ fn read_mount(fields: &mut FieldReader, default: &str) -> String {
 
 fn read_cert_manager(mut fields: FieldReader) -> Option<CertManagerConfig> {
     let name = fields.required("name", "set it to the name of the issuer");
-    let mut text = |name| fields.string(name).map(|field| field.value);
+    let mut text = |name| fields.text(name).map(|field| field.value);
     let kind = text("kind").unwrap_or_else(|| "Issuer".to_owned());
     let group = text("group").unwrap_or_else(|| "cert-manager.io".to_owned());
     let namespace = text("namespace");

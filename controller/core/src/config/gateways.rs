@@ -1,9 +1,8 @@
 //! Ingress gateway configuration on Kubernetes: the `kubernetes.gateways` section.
 
 use ipnet::IpNet;
+use maille_process::config::FieldReader;
 use serde::Serialize;
-
-use super::reader::FieldReader;
 
 /// The settings of the Gateway API controller.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -18,10 +17,10 @@ pub struct GatewaysConfig {
 
 /// Reads the section from `kubernetes`. Returns `None` unless gateways are enabled.
 pub(super) fn read_gateways(kubernetes: &mut FieldReader) -> Option<GatewaysConfig> {
-    let mut fields = kubernetes.section("gateways");
+    let mut fields = kubernetes.mapping("gateways");
     let is_enabled = fields.boolean("enabled").unwrap_or(false);
     let invalid = |text: &str| format!("`{text}` is not a network; write it as 192.0.2.0/24");
-    let ranges = fields.strings("externalIPRanges");
+    let ranges = fields.texts("externalIPRanges");
     let ranges =
         ranges.map(|list| list.parse_each(|text| text.parse::<IpNet>().map_err(|_| invalid(text))));
     let ingresses = fields.boolean("ingresses").unwrap_or(false);

@@ -3,7 +3,8 @@
 
 use std::net::SocketAddr;
 
-use super::reader::FieldReader;
+use maille_process::config::FieldReader;
+
 use super::{AdvertiseAddresses, ListenAddresses};
 
 /// Names appear in certificates and on the wire.
@@ -37,7 +38,7 @@ pub(super) fn host_name() -> String {
 }
 
 pub(super) fn read_name(file: &mut FieldReader, host: &str) -> Option<String> {
-    match file.string("name") {
+    match file.text("name") {
         Some(name) if is_valid_name(&name.value) => return Some(name.value),
         Some(name) => name.reject(format!("`{}` is not a valid name: {NAME_RULE}", name.value)),
         None if is_valid_name(host) => return Some(host.to_owned()),
@@ -45,7 +46,7 @@ pub(super) fn read_name(file: &mut FieldReader, host: &str) -> Option<String> {
             let text = format!(
                 "is missing, and the host name `{host}` is not a valid default: {NAME_RULE}"
             );
-            file.reject("name", 0, text);
+            file.error("name", text);
         }
     }
     None
@@ -64,8 +65,8 @@ pub(super) fn read_advertise(
     name: Option<&str>,
     listen: &ListenAddresses,
 ) -> Option<Advertised> {
-    let mut fields = file.section("advertise");
-    let configured = fields.string("domain");
+    let mut fields = file.mapping("advertise");
+    let configured = fields.text("domain");
     let domain = configured
         .as_ref()
         .and_then(|field| field.parse(parse_domain));
@@ -73,7 +74,7 @@ pub(super) fn read_advertise(
         .as_deref()
         .zip(name)
         .map(|(domain, name)| format!("{name}.{domain}"));
-    let mut read_address = |name: &str, listening: SocketAddr| match (fields.string(name), &host) {
+    let mut read_address = |name: &str, listening: SocketAddr| match (fields.text(name), &host) {
         (Some(address), _) => address.parse(parse_host_port),
         (None, Some(host)) if listening.port() != 0 => Some(format!("{host}:{}", listening.port())),
         // The invalid domain or name has already been reported.
@@ -83,7 +84,7 @@ pub(super) fn read_advertise(
                 "is missing: listen.{name} is {listening}, which others cannot connect to; set a \
                  `host:port`"
             );
-            fields.reject(name, 0, text);
+            fields.error(name, text);
             None
         }
         (None, _) => Some(listening.to_string()),

@@ -6,16 +6,18 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use maille_process::config::{FieldError, FieldReader};
+use maille_process::logging::LogFormat;
 use xds_api::ports;
 
 use super::gateways::read_gateways;
 use super::naming;
-use super::reader::{FieldReader, read_document};
+use super::reader::read_document;
 use super::{
-    Config, FieldError, KubernetesConfig, ListenAddresses, LogConfig, RootFiles, admission,
-    bundle_endpoint, external_ca,
+    Config, KubernetesConfig, ListenAddresses, LogConfig, RootFiles, admission, bundle_endpoint,
+    external_ca,
 };
-use crate::util::telemetry::{LogFormat, check_level};
+use crate::util::telemetry::check_level;
 use controller_model::manifest::duration::parse_setting;
 
 /// Log entries between snapshots, as in etcd.
@@ -81,7 +83,7 @@ fn read(mut file: FieldReader, host: &str) -> Option<Config> {
     let trust_domain = trust_domain.and_then(|field| field.parse(naming::parse_trust_domain));
     let listen = read_listen(&mut file);
     let advertised = naming::read_advertise(&mut file, name.as_deref(), &listen);
-    let admin_socket = file.string("adminSocket");
+    let admin_socket = file.text("adminSocket");
     let derive_peers =
         |expect| naming::numbered_peers(name.as_deref()?, advertised.as_ref()?, &listen, expect);
     let bootstrap = read_bootstrap(&mut file, derive_peers);
@@ -141,11 +143,11 @@ fn read(mut file: FieldReader, host: &str) -> Option<Config> {
 }
 
 fn read_listen(file: &mut FieldReader) -> ListenAddresses {
-    let mut fields = file.section("listen");
+    let mut fields = file.mapping("listen");
     let mut used = Vec::new();
     let mut read_address = |name, port| {
         let (address, line) = read_socket_address(&mut fields, name, port);
-        check_overlaps(address, &used, |text| fields.reject(name, line, text));
+        check_overlaps(address, &used, |text| fields.error_at(name, line, text));
         used.push((name, address));
         address
     };
@@ -183,7 +185,7 @@ pub(super) fn read_socket_address(
     port: u16,
 ) -> (SocketAddr, u64) {
     let wildcard = SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
-    let Some(field) = fields.string(name) else {
+    let Some(field) = fields.text(name) else {
         return (wildcard, 0);
     };
     let address = field.parse(|text| parse_socket_address(text, port));
@@ -217,38 +219,38 @@ fn read_bootstrap(
     file: &mut FieldReader,
     derive_peers: impl Fn(u64) -> Option<Vec<String>>,
 ) -> BootstrapConfig {
-    let peers = file.strings("peers");
-    let expect = file.number("bootstrapExpect");
-    let token = file.string("joinTokenFile");
+    let peers = file.texts("peers");
+    let expect = file.unsigned("bootstrapExpect");
+    let token = file.text("joinTokenFile");
     let (expect_line, expect) = expect.map_or((0, None), |field| (field.line, Some(field.value)));
     let derived = expect.filter(|_| peers.is_none()).and_then(derive_peers);
     let peers_are_members = derived.is_some();
     let addresses = match peers {
-        Some(peers) => peers.parse_each(|text| naming::parse_host_port(text)),
+        Some(peers) => peers.parse_each(naming::parse_host_port),
         None => derived.unwrap_or_default(),
     };
     match (expect, &token) {
-        (Some(1..), Some(token)) => file.reject(
+        (Some(1..), Some(token)) => file.error_at(
             "joinTokenFile",
             token.line,
             "conflicts with bootstrapExpect: a controller either bootstraps a cluster or joins one; remove one of the two",
         ),
-        (None | Some(0), None) => file.reject(
+        (None | Some(0), None) => file.error_at(
             "bootstrapExpect",
             expect_line,
             "is missing: set the number of controllers that bootstrap the cluster (1, 3 or 5), or set joinTokenFile to join an existing cluster",
         ),
-        (Some(expect), None) if expect > 9 || expect % 2 == 0 => file.reject(
+        (Some(expect), None) if expect > 9 || expect % 2 == 0 => file.error_at(
             "bootstrapExpect",
             expect_line,
             format!("is {expect}; use 1, 3 or 5: an even number tolerates no more failures than the odd number below it"),
         ),
-        (Some(expect), None) if expect > 1 && (addresses.len() as u64) + 1 < expect => file.reject(
+        (Some(expect), None) if expect > 1 && (addresses.len() as u64) + 1 < expect => file.error_at(
             "peers",
             expect_line,
             format!("lists {} of the controllers, but bootstrapExpect is {expect}; list all of them", addresses.len()),
         ),
-        (None | Some(0), Some(token)) if addresses.is_empty() => file.reject(
+        (None | Some(0), Some(token)) if addresses.is_empty() => file.error_at(
             "peers",
             token.line,
             "is empty: list the peer address of at least one controller of the cluster to join",
@@ -264,7 +266,7 @@ fn read_bootstrap(
 }
 
 fn read_snapshots(file: &mut FieldReader) -> (u64, u64) {
-    let every = file.number("snapshotEvery");
+    let every = file.unsigned("snapshotEvery");
     if let Some(field) = every.as_ref().filter(|field| field.value == 0) {
         field.reject(format!(
             "must be 1 or more; omit it for the default of {SNAPSHOT_EVERY}"
@@ -272,13 +274,13 @@ fn read_snapshots(file: &mut FieldReader) -> (u64, u64) {
     }
     let every = every.map_or(SNAPSHOT_EVERY, |field| field.value);
     // If only `snapshotEvery` is lowered, retain half of it, as the defaults do.
-    let keep = file.number("keepLog").map(|field| field.value);
+    let keep = file.unsigned("keepLog").map(|field| field.value);
     (every, keep.unwrap_or(KEEP_LOG.min(every / 2)))
 }
 
 /// Reads a positive integer, up to `max` if there is one.
 fn read_count(file: &mut FieldReader, name: &str, default: u32, max: Option<u32>) -> u32 {
-    let Some(field) = file.number(name) else {
+    let Some(field) = file.unsigned(name) else {
         return default;
     };
     if let Ok(count @ 1..) = u32::try_from(field.value)
@@ -311,7 +313,7 @@ pub(super) fn read_duration(
 }
 
 fn read_root(file: &mut FieldReader) -> Option<RootFiles> {
-    let mut fields = file.optional_section("root")?;
+    let mut fields = file.nonempty_mapping("root")?;
     let hint = "set it to the PEM file of the root certificate";
     let certificate = fields.required("certificate", hint);
     let hint = "set it to the PEM file of the root key (PKCS#8, P-256)";
@@ -324,9 +326,9 @@ fn read_root(file: &mut FieldReader) -> Option<RootFiles> {
 }
 
 fn read_kubernetes(file: &mut FieldReader) -> Option<KubernetesConfig> {
-    let mut fields = file.optional_section("kubernetes")?;
-    let kubeconfig = fields.string("kubeconfig");
-    let credentials = fields.string("credentials");
+    let mut fields = file.nonempty_mapping("kubernetes")?;
+    let kubeconfig = fields.text("kubeconfig");
+    let credentials = fields.text("credentials");
     let gateways = read_gateways(&mut fields);
     let excluded = std::env::var("MAILLE_EXCLUDED_NAMESPACES").unwrap_or_default();
     fields.finish();
@@ -344,9 +346,8 @@ fn read_kubernetes(file: &mut FieldReader) -> Option<KubernetesConfig> {
         }
         (None, None) => {
             if gateways.is_some() {
-                file.reject(
+                file.error(
                     "kubernetes",
-                    0,
                     "needs `credentials` or `kubeconfig` for gateways",
                 );
             }
@@ -361,7 +362,7 @@ fn read_kubernetes(file: &mut FieldReader) -> Option<KubernetesConfig> {
 }
 
 fn read_log(file: &mut FieldReader) -> LogConfig {
-    let mut fields = file.section("log");
+    let mut fields = file.mapping("log");
     let level = fields.parse("level", |text| match check_level(text) {
         Ok(_) => Ok(text.to_owned()),
         Err(error) => Err(error.to_string()),

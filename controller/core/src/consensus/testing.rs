@@ -1,6 +1,7 @@
 //! A fake single-node cluster that commits immediately.
 
 use parking_lot::Mutex;
+use xds_api::node::LEVEL;
 
 use super::*;
 use controller_model::Command;
@@ -22,8 +23,13 @@ pub struct FakeConsensus {
 }
 
 impl FakeConsensus {
-    /// An initialized cluster of the trust domain `mesh.local`.
+    /// An initialized cluster of the trust domain `mesh.local`, at this version's feature level.
     pub fn new() -> Arc<Self> {
+        Self::at_level(LEVEL)
+    }
+
+    /// Like [`Self::new`], at another feature level.
+    pub fn at_level(level: u32) -> Arc<Self> {
         let fake = Self {
             state: watch::Sender::new(Arc::default()),
             is_leader: watch::Sender::new(true),
@@ -40,6 +46,7 @@ impl FakeConsensus {
             incarnation: 1,
             founding_id: String::new(),
         }));
+        fake.write(Command::SetLevel(SetLevel { level }));
         Arc::new(fake)
     }
 
@@ -111,8 +118,7 @@ impl LeaderConsensus for FakeConsensus {
 
     fn finalize_upgrade(&self, _: String) -> BoxFuture<'static, Result<u32, FinalizeError>> {
         let previous = self.current().mesh().level();
-        let level = xds_api::node::LEVEL;
-        self.write(Command::SetLevel(SetLevel { level }));
+        self.write(Command::SetLevel(SetLevel { level: LEVEL }));
         Box::pin(async move { Ok(previous) })
     }
 }

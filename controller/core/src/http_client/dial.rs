@@ -21,13 +21,10 @@ use controller_model::kinds::fields::key_url::KeyUrl;
 /// The limit for the lookup before a request through an HTTP proxy, which leaves time to send it.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The system's roots, or else Mozilla's: the controller's image has no files besides binaries.
-static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
+/// The system's roots, which are read once.
+static ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    if roots.is_empty() {
-        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-    }
     Arc::new(roots)
 });
 
@@ -93,7 +90,7 @@ impl Dialer {
         let pem = self.ca_certificates.as_deref().unwrap_or_default();
         let listed = CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok);
         let provider = crate::security::tls::provider();
-        let verifier = ServerVerifier::new(Arc::clone(&SYSTEM_ROOTS), listed.collect(), &provider);
+        let verifier = ServerVerifier::new(Arc::clone(&ROOTS), listed.collect(), &provider);
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .dangerous()

@@ -4,6 +4,7 @@ use std::io;
 use std::net::IpAddr;
 
 use http::StatusCode;
+use xds_api::runtime::http1::ExchangeError;
 
 /// A failed request.
 #[derive(Debug, thiserror::Error)]
@@ -16,13 +17,21 @@ pub enum RequestError {
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("{0}")]
-    Http(#[from] hyper::Error),
+    Exchange(#[from] ExchangeError),
     #[error("the request timed out")]
     Timeout,
     #[error("the response has status {0}; expected 200, and redirects are not followed")]
     Status(StatusCode),
-    #[error("the response is larger than {0} bytes")]
-    TooLarge(usize),
-    #[error("through the HTTP proxy: {0}; without it: {1}")]
-    BothWays(Box<Self>, Box<Self>),
+    #[error("through the HTTP proxy: {0}; if the server needs no proxy, add it to NO_PROXY")]
+    ThroughProxy(Box<Self>),
+}
+
+impl RequestError {
+    /// Returns whether the connection could not be opened, or broke.
+    pub(crate) fn is_connection_failure(&self) -> bool {
+        match self {
+            Self::ThroughProxy(cause) => cause.is_connection_failure(),
+            _ => matches!(self, Self::Io(_) | Self::Exchange(ExchangeError::Http(_))),
+        }
+    }
 }

@@ -6,20 +6,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{HOST, PROXY_AUTHORIZATION, RETRY_AFTER, USER_AGENT};
-use http::{HeaderValue, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full};
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
+use http::{HeaderValue, Request, Response, Uri};
+use hyper_util::client::proxy::matcher::Intercept;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 use xds_api::runtime::dial::connect_any;
+use xds_api::runtime::http_proxy;
+use xds_api::runtime::http1::{ExchangeError, exchange};
 
 use super::dial::Dialer;
 use super::error::RequestError;
-use super::http_proxy::HttpProxy;
+use super::proxied;
 use controller_model::kinds::fields::key_url::KeyUrl;
 
 /// Fits dozens of keys with their certificate chains.
@@ -37,29 +36,32 @@ pub struct HttpClient {
     pub dialer: Dialer,
     /// The limit for one request, from name resolution to the end of the body.
     pub timeout: Duration,
-    /// Whether any status but 200 is an error.
-    pub requires_ok: bool,
 }
 
 impl HttpClient {
-    /// Sends a request through the environment's HTTP proxy. If there is none or that fails,
-    /// connects directly, because `NO_PROXY` often omits the servers of a private network.
-    /// `url` replaces the request's URI.
+    /// Sends a request, through the HTTP proxy if the environment selects one. `url` replaces the
+    /// request's URI.
     pub async fn send(&self, url: &str, request: Request<Bytes>) -> RequestResult {
-        let proxy = HttpProxy::from_environment(url);
-        let url = &KeyUrl::parse(url).map_err(RequestError::InvalidUrl)?;
-        let mut proxy_failure = None;
-        if let Some(proxy) = proxy {
-            let sending = self.send_through(&proxy, url, request.clone());
-            match self.with_timeout(sending).await {
-                Ok(response) => return Ok(response),
-                Err(failure) => proxy_failure = Some(failure),
-            }
-        }
-        let result = self.with_timeout(self.send_directly(url, request)).await;
-        result.map_err(|failure| match (proxy_failure, failure) {
-            (None, failure) | (_, failure @ RequestError::AddressNotAllowed(..)) => failure,
-            (Some(first), second) => RequestError::BothWays(first.into(), second.into()),
+        let url = KeyUrl::parse(url).map_err(RequestError::InvalidUrl)?;
+        let proxy = http_proxy::for_url(&absolute_uri(&url)?);
+        self.send_with(proxy.as_ref(), &url, request).await
+    }
+
+    async fn send_with(
+        &self,
+        proxy: Option<&Intercept>,
+        url: &KeyUrl,
+        request: Request<Bytes>,
+    ) -> RequestResult {
+        let request = with_target(request, url)?;
+        let Some(proxy) = proxy else {
+            return self.with_timeout(self.send_directly(url, request)).await;
+        };
+        let sending = self.send_through(proxy, url, request);
+        let result = self.with_timeout(sending).await;
+        result.map_err(|error| match error {
+            RequestError::AddressNotAllowed(..) => error,
+            _ => RequestError::ThroughProxy(Box::new(error)),
         })
     }
 
@@ -70,33 +72,32 @@ impl HttpClient {
 
     async fn send_through(
         &self,
-        proxy: &HttpProxy,
+        proxy: &Intercept,
         url: &KeyUrl,
         mut request: Request<Bytes>,
     ) -> RequestResult {
         self.dialer.check_host(url).await?;
-        if url.is_tls {
-            let stream = self.dialer.handshake(proxy.tunnel(url).await?, url).await?;
-            let request = with_target(request, url, &url.target)?;
-            return self.exchange(stream, request).await;
-        }
-        if let Some(credentials) = proxy.credentials() {
-            let headers = request.headers_mut();
-            headers.insert(PROXY_AUTHORIZATION, credentials.clone());
-        }
-        let target = format!("http://{}{}", url.authority, url.target);
-        let request = with_target(request, url, &target)?;
-        self.exchange(proxy.connect().await?, request).await
+        let stream = if url.is_tls {
+            let tunnel = proxied::tunnel(proxy, absolute_uri(url)?).await?;
+            Either::Right(self.dialer.handshake(tunnel, url).await?)
+        } else {
+            *request.uri_mut() = absolute_uri(url)?;
+            if let Some(credentials) = proxy.basic_auth() {
+                let headers = request.headers_mut();
+                headers.insert(PROXY_AUTHORIZATION, credentials.clone());
+            }
+            Either::Left(proxied::connect(proxy.uri().clone()).await?)
+        };
+        Ok(exchange(stream, request, MAX_BODY_BYTES).await?)
     }
 
     /// Sends a request to one address of the host after another, while their servers decline it.
     async fn send_directly(&self, url: &KeyUrl, request: Request<Bytes>) -> RequestResult {
-        let request = with_target(request, url, &url.target)?;
         let mut untried = self.dialer.addresses(url).await?;
         let (mut address, stream) = self.connect(url, untried.clone()).await?;
-        let mut result = self.exchange(stream, request.clone()).await;
+        let mut response = exchange(stream, request.clone(), MAX_BODY_BYTES).await?;
         for _ in 1..untried.len() {
-            if !is_declined(&result) {
+            if !is_declined(&response) {
                 break;
             }
             untried.retain(|it| it.ip() != address.ip());
@@ -105,13 +106,13 @@ impl HttpClient {
                 break;
             };
             address = next;
-            match self.exchange(stream, request.clone()).await {
+            match exchange(stream, request.clone(), MAX_BODY_BYTES).await {
                 // The earlier response explains more than a broken connection.
-                Err(RequestError::Http(_)) => {}
-                other => result = other,
+                Err(ExchangeError::Http(_)) => {}
+                result => response = result?,
             }
         }
-        result
+        Ok(response)
     }
 
     async fn connect(
@@ -130,64 +131,29 @@ impl HttpClient {
         };
         connect_any(addresses, handshake).await
     }
-
-    async fn exchange<S>(&self, stream: S, request: Request<Full<Bytes>>) -> RequestResult
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
-        let (sender, connection) = http1::handshake::<_, Full<Bytes>>(TokioIo::new(stream)).await?;
-        // The request fails too if the connection does.
-        let driving = async move {
-            connection.await.ok();
-            std::future::pending::<RequestResult>().await
-        };
-        tokio::select! {
-            result = self.read_response(sender, request) => result,
-            result = driving => result,
-        }
-    }
-
-    async fn read_response(
-        &self,
-        mut sender: SendRequest<Full<Bytes>>,
-        request: Request<Full<Bytes>>,
-    ) -> RequestResult {
-        let (head, mut body) = sender.send_request(request).await?.into_parts();
-        if self.requires_ok && head.status != StatusCode::OK {
-            return Err(RequestError::Status(head.status));
-        }
-        let mut bytes = Vec::new();
-        while let Some(frame) = body.frame().await {
-            let data = frame?.into_data().unwrap_or_default();
-            if bytes.len() + data.len() > MAX_BODY_BYTES {
-                return Err(RequestError::TooLarge(MAX_BODY_BYTES));
-            }
-            bytes.extend_from_slice(&data);
-        }
-        Ok(Response::from_parts(head, bytes.into()))
-    }
 }
 
 /// Returns whether another server of the same name may serve the request. Vault responds with these
 /// statuses while it is a standby, uninitialized or sealed.
-fn is_declined(result: &RequestResult) -> bool {
-    let status = match result {
-        Ok(response) if !response.headers().contains_key(RETRY_AFTER) => response.status(),
-        Err(RequestError::Status(status)) => *status,
-        _ => return false,
-    };
-    matches!(status.as_u16(), 472..=474 | 501..=503)
+fn is_declined(response: &Response<Bytes>) -> bool {
+    matches!(response.status().as_u16(), 472..=474 | 501..=503)
+        && !response.headers().contains_key(RETRY_AFTER)
 }
 
-fn with_target(
-    mut request: Request<Bytes>,
-    url: &KeyUrl,
-    target: &str,
-) -> io::Result<Request<Full<Bytes>>> {
-    *request.uri_mut() = target.parse().map_err(io::Error::other)?;
+fn absolute_uri(url: &KeyUrl) -> io::Result<Uri> {
+    let scheme = if url.is_tls { "https" } else { "http" };
+    let text = format!("{scheme}://{}{}", url.authority, url.target);
+    text.parse().map_err(io::Error::other)
+}
+
+fn with_target(mut request: Request<Bytes>, url: &KeyUrl) -> io::Result<Request<Bytes>> {
+    *request.uri_mut() = url.target.parse().map_err(io::Error::other)?;
     let host = HeaderValue::try_from(&url.authority).map_err(io::Error::other)?;
     let headers = request.headers_mut();
     headers.insert(HOST, host);
     headers.insert(USER_AGENT, HeaderValue::from_static("maille-controller"));
-    Ok(request.map(Full::new))
+    Ok(request)
 }
+
+#[cfg(test)]
+mod tests;

@@ -39,8 +39,6 @@ const ACCEPT_LIMITS: AcceptLimits = AcceptLimits {
 };
 const MAX_CONNECTIONS: usize = 256;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The first feature level at which the sequence number includes the incarnation.
-const SEQUENCE_LEVEL: u32 = 4;
 /// More log entries than a cluster commits in a second. The sequence number still stays below 2^53,
 /// which every JSON parser reads exactly.
 const SEQUENCE_PER_SECOND: u64 = 1_000_000;
@@ -100,9 +98,6 @@ fn respond(method: &Method, mesh: &Mesh, refresh_hint: u64) -> Response<Full<Byt
 /// Returns a number that only increases (SPIFFE Trust Domain and Bundle, section 4.1.1). A restore
 /// takes the log index back, but raises the incarnation to the Unix time.
 fn sequence(mesh: &Mesh) -> u64 {
-    if mesh.level() < SEQUENCE_LEVEL {
-        return mesh.roots_changed_at();
-    }
     let start = mesh.incarnation().saturating_mul(SEQUENCE_PER_SECOND);
     start.saturating_add(mesh.roots_changed_at())
 }

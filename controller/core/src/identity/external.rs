@@ -8,8 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer};
+use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509CertificationRequest};
 
 use super::root::{self, RootError, UnsealedRoot};
@@ -19,7 +18,7 @@ use super::{external_chain, now};
 use crate::config::RequestSubject;
 use crate::security::pki::{self, P256Key, SubjectNames, Validity};
 use controller_model::command::SetTrust;
-use controller_model::{EXTERNAL_CA_LEVEL, RootRequest, State};
+use controller_model::{RootRequest, State};
 
 /// A request in the form that CAs accept.
 #[derive(Debug)]
@@ -42,16 +41,13 @@ impl SigningRequest {
 }
 
 fn requested_subject(pem: &[u8]) -> Option<String> {
-    let der = CertificateSigningRequestDer::from_pem_slice(pem).ok()?;
+    let der = xds_api::runtime::pem::parse_certificate_request(pem).ok()?;
     let (_, request) = X509CertificationRequest::from_der(&der).ok()?;
     Some(request.certification_request_info.subject.to_string())
 }
 
 /// Generates and seals the key of the next root.
 pub(super) fn new_request(state: &State, keyring: &Keyring) -> Result<RootRequest, RotationError> {
-    if state.mesh().level() < EXTERNAL_CA_LEVEL {
-        return Err(RotationError::Level(state.upgrade_remedy()));
-    }
     let generate = || -> Result<RootRequest, RootError> {
         let key = P256Key::generate()?;
         let id = root::key_id(&key);

@@ -57,11 +57,10 @@ impl Refusals {
     /// Records the refusal of a client that has proved `leaf`, unless that is revoked.
     pub fn record(&self, state: &State, leaf: &CertificateInfo, reason: Reason, detail: &str) {
         let now = Instant::now();
-        let ttl = if reason == Reason::Expired {
-            RENEWAL_TTL
-        } else {
-            REQUEST_TTL
-        };
+        // Without a valid certificate, a proxy only tries to renew it.
+        let is_renewal = reason == Reason::Expired
+            || (reason == Reason::Outdated && leaf.validity.not_after < super::now());
+        let ttl = if is_renewal { RENEWAL_TTL } else { REQUEST_TTL };
         let mut refusal = Refusal {
             proxy: RefusedProxy {
                 node: leaf.common_name.clone(),
@@ -86,7 +85,7 @@ impl Refusals {
                 return;
             }
             // The audit log has the denials.
-            if matches!(reason, Reason::OtherMesh | Reason::Ahead) {
+            if matches!(reason, Reason::OtherMesh | Reason::Ahead | Reason::Outdated) {
                 warn!(
                     workload = leaf.common_name,
                     reason = refusal.proxy.detail,

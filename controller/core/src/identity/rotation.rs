@@ -14,12 +14,10 @@ use super::seal::Keyring;
 use crate::config::RootFiles;
 use crate::security::pki;
 use controller_model::command::SetTrust;
-use controller_model::{EXTERNAL_CA_LEVEL, Root, RootPhase, SealedSecret, State};
+use controller_model::{Root, RootPhase, SealedSecret, State};
 
 /// Seconds for which a root is retained after its last certificate expires.
 const CLOCK_SKEW: i64 = 30;
-/// Controllers below this feature level can issue only under a root with a simple subject.
-const ANY_SUBJECT_LEVEL: u32 = 4;
 
 /// Why a rotation step is not possible.
 #[derive(Debug, thiserror::Error)]
@@ -55,13 +53,6 @@ pub enum RotationError {
         "{0} signs the roots; to leave it, first remove `externalCA` from all controllers' configuration"
     )]
     HasSigner(String),
-    #[error("an external CA needs feature level {EXTERNAL_CA_LEVEL}: {0}")]
-    Level(String),
-    #[error(
-        "the new root's subject has a repeated attribute or a rare encoding, which needs feature \
-         level {ANY_SUBJECT_LEVEL}: {0}"
-    )]
-    SubjectLevel(String),
     #[error(
         "the new root has the subject of the current one, and no subject key identifiers tell the \
          two apart; issue it with another subject or identifier"
@@ -176,7 +167,7 @@ pub(super) fn add_root(
     if state.mesh().has_compromised_root() && new.key.spki() == current.key.spki() {
         return Err(RotationError::CompromisedKey);
     }
-    check_name(state, &new.certificate, &current.certificate)?;
+    check_name(&new.certificate, &current.certificate)?;
     let cross_signed = pki::cross_signed(
         &new.certificate,
         &new.key,
@@ -195,14 +186,11 @@ pub(super) fn add_root(
     Ok(trust)
 }
 
-/// Checks that all controllers can issue under the `new` root, and all verifiers can find it.
-fn check_name(state: &State, new: &[u8], current: &[u8]) -> Result<(), RotationError> {
+/// Checks that all verifiers can tell the `new` root from the `current` one.
+fn check_name(new: &[u8], current: &[u8]) -> Result<(), RotationError> {
     let invalid =
         |error: rcgen::Error| RootError::from(pki::CertificateError::Parse(error.to_string()));
     let new = pki::CaName::parse(new).map_err(invalid)?;
-    if !new.is_simple() && state.mesh().level() < ANY_SUBJECT_LEVEL {
-        return Err(RotationError::SubjectLevel(state.upgrade_remedy()));
-    }
     if new.is_confusable_with(&pki::CaName::parse(current).map_err(invalid)?) {
         return Err(RotationError::Confusable);
     }

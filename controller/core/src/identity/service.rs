@@ -12,6 +12,7 @@ use xds_api::maille::v1::{
     BundleRequest, BundleResponse, CertifyApplicationRequest, CertifyRequest, CertifyResponse,
     SecretsRequest, SecretsResponse,
 };
+use xds_api::node::check_proxy_level;
 
 use super::authority::{Authority, CertifyInput, IssuedCertificate};
 use super::bootstrap_server::{SecretsRequestError, secrets_for_token};
@@ -20,8 +21,7 @@ use super::service_account::TokenReviewError;
 use crate::consensus::ConsensusError;
 use crate::security::tls::Caller;
 use crate::util::clock;
-use controller_model::kinds::peering::PEERING_LEVEL;
-use controller_model::{Mesh, State};
+use controller_model::State;
 
 /// Far above the size of a CSR and a token.
 const MAX_REQUEST_BYTES: usize = 64 * 1024;
@@ -66,10 +66,6 @@ impl Identity for IdentityService {
     ) -> Result<Response<CertifyResponse>, Status> {
         let caller = request.extensions().get::<Caller>().cloned();
         let message = request.into_inner();
-        check_level(
-            self.authority.consensus().state().borrow().mesh(),
-            message.level,
-        )?;
         let input = CertifyInput {
             csr: &message.csr,
             token: &message.join_token,
@@ -79,6 +75,11 @@ impl Identity for IdentityService {
             workload: &message.workload,
         };
         let remote = caller.as_ref().and_then(|caller| caller.remote);
+        if let Err(outdated) = check_proxy_level((message.level != 0).then_some(message.level)) {
+            info!(?remote, workload = message.workload, refusal = %outdated, "cannot issue a certificate");
+            self.authority.record_outdated(input, outdated);
+            return Err(Status::failed_precondition(outdated.to_string()));
+        }
         let issued = self.authority.certify(input).await.map_err(|error| {
             info!(?remote, workload = message.workload, refusal = %error, "cannot issue a certificate");
             issue_status(&error)
@@ -141,17 +142,6 @@ fn to_response(issued: IssuedCertificate) -> CertifyResponse {
         incarnation: issued.state.mesh().incarnation(),
         index: issued.state.mesh().index(),
     }
-}
-
-/// Fails for a caller that would discard its certificate because of the trust domain in it.
-fn check_level(mesh: &Mesh, level: u32) -> Result<(), Status> {
-    if level >= PEERING_LEVEL || mesh.trust_domain() == mesh.original_domain() {
-        return Ok(());
-    }
-    Err(Status::failed_precondition(format!(
-        "the mesh has changed its trust domain to {}, which needs a proxy with feature level {PEERING_LEVEL}; upgrade this proxy",
-        mesh.trust_domain()
-    )))
 }
 
 fn secrets_status(error: &SecretsRequestError) -> Status {

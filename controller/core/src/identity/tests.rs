@@ -63,14 +63,6 @@ impl TestCa {
         Self::ready_with(settings()).await
     }
 
-    async fn at_current_level() -> Self {
-        let (ca, level) = (Self::ready().await, xds_api::node::LEVEL);
-        ca.write(Command::SetLevel(controller_model::command::SetLevel {
-            level,
-        }));
-        ca
-    }
-
     async fn ready_with(settings: AuthoritySettings) -> Self {
         let ca = start(&FakeConsensus::new(), KEK, settings);
         ca.wait_until_ready().await;

@@ -116,14 +116,15 @@ impl VaultSigner {
             ..Dialer::default()
         };
         if let Some(path) = &self.config.ca_file {
-            let certificates = pki::parse_pem(read_file(path).await?.as_bytes());
+            let file = read_file(path).await?;
+            xds_api::runtime::pem::stored::warn_if_malformed(path.display(), file.as_bytes());
+            let certificates = pki::parse_mounted_pem(file.as_bytes());
             let certificates = certificates.map_err(|it| format!("{}: {it}", path.display()))?;
             dialer.ca_certificates = Some(pki::to_pem(&certificates));
         }
         Ok(HttpClient {
             dialer,
             timeout: REQUEST_TIMEOUT,
-            requires_ok: false,
         })
     }
 
@@ -217,7 +218,7 @@ async fn check_permission(api: &VaultApi<'_>, path: &str) -> Result<(), VaultErr
 /// Reads a text file, without the byte order mark and the line break that editors add.
 async fn read_file(path: &Path) -> Result<String, String> {
     let owned = path.to_owned();
-    let text = tokio::task::spawn_blocking(move || xds_api::yaml::read_file(&owned)).await;
+    let text = tokio::task::spawn_blocking(move || xds_api::text::read(&owned)).await;
     let text = text.unwrap_or_else(|error| Err(std::io::Error::other(error)));
     let text = text.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     match text.trim() {

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::ACCEPT;
-use http::{HeaderValue, Request};
+use http::{HeaderValue, Request, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use xds_api::jwt::{JwkSet, JwkSetError};
+use xds_api::text::{self, TextError};
 
 use super::guard;
 use crate::http_client::{Dialer, HttpClient, RequestError};
@@ -48,6 +49,8 @@ enum FetchFailure {
     UrlNotAllowed,
     #[error("{0}")]
     Request(RequestError),
+    #[error("{0}")]
+    NotText(TextError),
     #[error("expected a discovery document with `issuer` and `jwks_uri`")]
     InvalidDiscovery,
     #[error("the document is for the issuer {0:?}; set `issuer` to exactly that value")]
@@ -82,7 +85,7 @@ pub(super) async fn fetch_keys(
     if !source.discovered_issuer.is_empty() {
         let body = download(settings, &url).await?;
         let document: DiscoveryDocument =
-            serde_json::from_slice(&body).map_err(|_| FetchFailure::InvalidDiscovery.at(&url))?;
+            serde_json::from_str(&body).map_err(|_| FetchFailure::InvalidDiscovery.at(&url))?;
         // OpenID Connect Discovery 1.0 §4.3 requires this check.
         if document.issuer != source.discovered_issuer {
             return Err(FetchFailure::OtherIssuer(document.issuer).at(&url));
@@ -90,14 +93,15 @@ pub(super) async fn fetch_keys(
         url = document.jwks_uri;
     }
     let body = download(settings, &url).await?;
-    if serde_json::from_slice(&body).is_ok_and(|set: Value| set["keys"] == json!([])) {
+    if serde_json::from_str(&body).is_ok_and(|set: Value| set["keys"] == json!([])) {
         return Err(FetchFailure::EmptySet.at(&url));
     }
-    let keys = JwkSet::parse(&body).map_err(|error| FetchFailure::InvalidKeys(error).at(&url))?;
+    let keys = JwkSet::parse(body.as_bytes())
+        .map_err(|error| FetchFailure::InvalidKeys(error).at(&url))?;
     Ok(keys.to_json())
 }
 
-async fn download(settings: &JwtSettings, url: &str) -> Result<Bytes, FetchError> {
+async fn download(settings: &JwtSettings, url: &str) -> Result<String, FetchError> {
     KeyUrl::parse(url).map_err(|reason| FetchFailure::InvalidUrl(reason).at(url))?;
     if !guard::allows_url(settings, url) {
         return Err(FetchFailure::UrlNotAllowed.at(url));
@@ -109,15 +113,16 @@ async fn download(settings: &JwtSettings, url: &str) -> Result<Bytes, FetchError
             ca_certificates: settings.ca_certificates.clone(),
         },
         timeout: REQUEST_TIMEOUT,
-        requires_ok: true,
     };
     let mut request = Request::new(Bytes::new());
     let headers = request.headers_mut();
     headers.insert(ACCEPT, HeaderValue::from_static(MEDIA_TYPES));
-    match client.send(url, request).await {
-        Ok(response) => Ok(response.into_body()),
-        Err(error) => Err(FetchFailure::Request(error).at(url)),
+    let failed = |error| FetchFailure::Request(error).at(url);
+    let response = client.send(url, request).await.map_err(failed)?;
+    if response.status() != StatusCode::OK {
+        return Err(failed(RequestError::Status(response.status())));
     }
+    text::decode(response.body()).map_err(|error| FetchFailure::NotText(error).at(url))
 }
 
 #[cfg(test)]

@@ -10,7 +10,6 @@ use tracing::debug;
 use super::refresh::{fetch_update, proposal};
 use crate::consensus::Consensus;
 use controller_model::Command;
-use controller_model::kinds::jwt_policy::JWT_EXTENSIONS_LEVEL;
 use controller_model::policies::key_sets::KeySource;
 
 /// How long fetching may delay a write. The leader fetches the rest once the policy exists.
@@ -21,9 +20,6 @@ const MAX_SOURCES: usize = 32;
 /// Fetches and commits the keys that `command`, which must be authorized, would start to need.
 pub async fn prefetch_keys(consensus: &dyn Consensus, author: &str, command: Command) {
     let before = consensus.state().borrow().clone();
-    if before.mesh().level() < JWT_EXTENSIONS_LEVEL {
-        return;
-    }
     let (after, _) = before.dry_run(author, command);
     let settings = after.mesh().settings();
     let settings = &settings
@@ -33,7 +29,7 @@ pub async fn prefetch_keys(consensus: &dyn Consensus, author: &str, command: Com
     let sources = after.mesh().key_sources().into_keys();
     let new = sources.filter(|source| !known.contains_key(source));
     let prefetch = async |source: KeySource| {
-        let fetching = fetch_update(settings, &source, JWT_EXTENSIONS_LEVEL);
+        let fetching = fetch_update(settings, &source);
         if let Ok(update) = timeout(BUDGET, fetching).await
             && let Err(failure) = consensus.propose(proposal(author, update)).await
         {

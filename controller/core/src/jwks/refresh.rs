@@ -19,7 +19,7 @@ use crate::consensus::LeaderConsensus;
 use crate::util::rate_limit::{Rate, TokenBucket};
 use crate::util::supervise::Stage;
 use crate::util::telemetry::Metrics;
-use controller_model::kinds::jwt_policy::{JWT_EXTENSIONS_LEVEL, JwtSettings};
+use controller_model::kinds::jwt_policy::JwtSettings;
 use controller_model::policies::key_sets::{KeySet, KeySource, UpdateKeySet, WITHDRAWN_KEYS};
 use controller_model::{Command, Mesh, Proposal, State};
 use xds_api::backoff::Backoff;
@@ -206,8 +206,7 @@ impl KeyRefresher {
     /// Fetches a source once. Returns whether the state now has its current keys.
     async fn refresh(&self, plan: &FetchPlan) -> bool {
         let permit = self.permits.acquire().await;
-        let level = self.state().mesh().level();
-        let update = fetch_update(&plan.settings, &plan.source, level).await;
+        let update = fetch_update(&plan.settings, &plan.source).await;
         drop(permit);
         let is_fetched = update.error.is_empty();
         self.fetches.inc();
@@ -236,17 +235,16 @@ impl KeyRefresher {
     }
 }
 
-/// Fetches a source, and returns the result as the state at a feature `level` records it.
-pub(super) async fn fetch_update(
-    settings: &JwtSettings,
-    source: &KeySource,
-    level: u32,
-) -> UpdateKeySet {
+/// Fetches a source, and returns the result as the state records it.
+pub(super) async fn fetch_update(settings: &JwtSettings, source: &KeySource) -> UpdateKeySet {
     let (jwks, error) = match fetch_keys(settings, source).await {
         Ok(jwks) => (jwks, String::new()),
         Err(error) => {
-            let is_withdrawn = error.is_withdrawal() && level >= JWT_EXTENSIONS_LEVEL;
-            let jwks = if is_withdrawn { WITHDRAWN_KEYS } else { "" };
+            let jwks = if error.is_withdrawal() {
+                WITHDRAWN_KEYS
+            } else {
+                ""
+            };
             let text = error.to_string().chars().take(MAX_ERROR_CHARS).collect();
             (jwks.to_owned(), text)
         }

@@ -3,7 +3,6 @@
 use std::net::{IpAddr, SocketAddr};
 
 use tonic::Status;
-use xds_api::node::PROTECTION_LEVEL;
 
 use controller_model::{Instance, State};
 
@@ -18,9 +17,11 @@ pub(super) fn check(
 ) -> Result<(), Status> {
     let is_local = source.is_some_and(|source| is_controller_host(state, source));
     let needs_approval = |address: &IpAddr| !(is_local && address.to_canonical().is_loopback());
-    let mesh = state.mesh();
-    let found = mesh.unapproved_addresses(instance).find(needs_approval);
-    let Some(address) = found.filter(|_| mesh.level() >= PROTECTION_LEVEL) else {
+    let Some(address) = state
+        .mesh()
+        .unapproved_addresses(instance)
+        .find(needs_approval)
+    else {
         return Ok(());
     };
     Err(Status::permission_denied(format!(
@@ -42,6 +43,7 @@ mod tests {
     use super::*;
     use controller_model::testing::{TestLog, instance};
     use controller_model::{Command, Member};
+    use xds_api::node::LEVEL;
 
     #[test]
     fn only_an_administrator_can_allow_a_host_local_address() {
@@ -51,14 +53,11 @@ mod tests {
             check(&log.state, &instance, source.parse().ok()).is_ok()
         };
         let mut log = TestLog::new();
-        log.set_level(3);
-        assert!(is_accepted(&log, "127.0.0.1", "10.0.0.7"));
-        log.set_level(4);
         let member = Member {
             id: 1,
             name: "c1".to_owned(),
             xds_address: "10.0.0.1:4700".to_owned(),
-            max_level: 4,
+            max_level: LEVEL,
             ..Member::default()
         };
         log.run(Command::PutMember(member)).into_result().unwrap();

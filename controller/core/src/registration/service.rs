@@ -207,8 +207,6 @@ impl Registration for RegistrationService {
         let mut instance = parse_instance(instance, &caller, generation)?;
         let verified = instance.ip_addresses().find(|it| Some(*it) == remote);
         instance.verified_address = verified.map(|it| it.to_string()).unwrap_or_default();
-        let feature_level = self.state().mesh().level();
-        let instance = instance.downgraded(feature_level).unwrap_or(instance);
         let name = instance.name.clone();
         self.check_host(&caller, &name).await?;
         addresses::check(&self.state(), &instance, source)?;
@@ -238,7 +236,7 @@ impl Registration for RegistrationService {
             lease_seconds: lease_seconds(),
             index: applied.index,
             controllers: self.controllers(),
-            feature_level,
+            feature_level: self.state().mesh().level(),
         }))
     }
 
@@ -260,7 +258,7 @@ impl Registration for RegistrationService {
                 "the lease of {name} has expired; register again"
             )));
         }
-        // The registration may predate the feature level, or have lost its `Workload`.
+        // The registration may have been stored without this check, or have lost its `Workload`.
         let state = self.state();
         if let Some(instance) = state.mesh().instance(&name) {
             addresses::check(&state, instance, source)?;

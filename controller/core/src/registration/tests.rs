@@ -15,6 +15,7 @@ use crate::consensus::{Consensus, ConsensusError};
 use crate::security::pki::{CertificateInfo, Validity};
 use crate::security::tls::Caller;
 use crate::util::supervise::Supervisor;
+use controller_model::testing::puts;
 use controller_model::{Command, Instance, K8sSource, Member, Name, Observe};
 
 fn request<T>(message: T, spiffe_id: Option<&str>) -> Request<T> {
@@ -84,15 +85,16 @@ fn service(consensus: &Arc<FakeConsensus>, supervisor: &mut Supervisor) -> Regis
 }
 
 #[tokio::test]
-async fn a_loopback_address_from_another_host_loses_its_lease_at_level_4() {
+async fn a_loopback_address_from_another_host_loses_its_lease_with_its_approval() {
     let (consensus, mut supervisor) = (FakeConsensus::new(), Supervisor::new());
     let service = service(&consensus, &mut supervisor);
     let mut message = register_request("web-1", 5);
     message.instance.as_mut().unwrap().addresses = vec!["127.0.0.1".to_owned()];
     let register = || service.register(request(message.clone(), Some(WEB)));
+    let workload = "{apiVersion: maille.dev/v1alpha1, kind: Workload, metadata: {name: web-1, namespace: shop}, spec: {addresses: [127.0.0.1]}}";
+    consensus.write(puts(workload));
     register().await.unwrap();
-    let level = controller_model::command::SetLevel { level: 4 };
-    consensus.write(Command::SetLevel(level));
+    consensus.write(puts(&workload.replace("127.0.0.1", "10.0.0.1")));
     let renewed = service.renew(request(renew_request(5), Some(WEB))).await;
     assert_eq!(renewed.unwrap_err().code(), Code::PermissionDenied);
     assert_eq!(register().await.unwrap_err().code(), Code::PermissionDenied);

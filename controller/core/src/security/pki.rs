@@ -13,8 +13,8 @@ pub use certificate::{
     trust_bundle,
 };
 pub(crate) use certificate::{
-    CertificatePurpose, SubjectNames, ca_request, cross_signed, issue, self_signed,
-    self_signed_like,
+    CertificatePurpose, SubjectNames, ca_request, cross_signed, issue, parse_mounted_pem,
+    self_signed, self_signed_like,
 };
 /// SHA-256.
 pub use controller_model::codec::sha256 as fingerprint;

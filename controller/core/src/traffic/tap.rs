@@ -161,8 +161,6 @@ impl TapSession {
         flow: &Flow,
     ) -> Option<Flow> {
         let view = FlowView::new(&self.visibility, workload, direction, flow)?;
-        // An older proxy ignores this part of the filter.
-        let mut filter = self.request.filter.iter();
         // A workload may serve several Services, on different ports.
         let service = self
             .request
@@ -170,12 +168,11 @@ impl TapSession {
             .iter()
             .filter(|it| it.kind == SERVICE && !it.name.is_empty());
         let service = service.filter(|_| direction == Direction::Inbound);
-        let is_match = filter.all(|it| it.error.is_empty() || it.error == flow.error)
-            && self
-                .request
-                .from
-                .iter()
-                .all(|from| view.is_from(mesh, from))
+        let is_match = self
+            .request
+            .from
+            .iter()
+            .all(|from| view.is_from(mesh, from))
             && service
                 .chain(&self.request.to)
                 .all(|to| view.is_to(mesh, to));

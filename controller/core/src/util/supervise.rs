@@ -1,19 +1,16 @@
 //! Task supervision. Every task has a name, the exit of a critical task stops the process, and
 //! stages shut down in reverse order.
 
-use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use maille_process::tasks::{ExitCause, TaskExits, TaskGroup, VitalFuture, until_stopped};
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
-use tracing::{debug, error, info, warn};
+use tracing::{Span, debug, error, info, warn};
 
 /// Shutdown timeout for one stage, longer than any single request. After it shutdown continues,
 /// because the process would soon be killed anyway.
@@ -34,38 +31,23 @@ pub struct CriticalTaskExit {
 }
 
 /// Owns the process's stages, in start order.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Supervisor {
     stages: Vec<Stage>,
-    exit_tx: mpsc::UnboundedSender<CriticalTaskExit>,
-    exit_rx: mpsc::UnboundedReceiver<CriticalTaskExit>,
-}
-
-impl Default for Supervisor {
-    fn default() -> Self {
-        Self::new()
-    }
+    exits: TaskExits<CriticalTaskExit>,
 }
 
 impl Supervisor {
     /// Creates a supervisor with no stages.
     pub fn new() -> Self {
-        // The channel is bounded in practice, because each task sends at most once.
-        let (exit_tx, exit_rx) = mpsc::unbounded_channel();
-        Self {
-            stages: Vec::new(),
-            exit_tx,
-            exit_rx,
-        }
+        Self::default()
     }
 
     /// Creates the next stage. Stages stop in reverse order of creation.
     pub fn stage(&mut self, name: &str) -> Stage {
         let stage = Stage {
             name: name.into(),
-            stopping: CancellationToken::new(),
-            tasks: TaskTracker::new(),
-            exit_tx: self.exit_tx.clone(),
+            tasks: self.exits.group(),
         };
         self.stages.push(stage.clone());
         stage
@@ -73,10 +55,7 @@ impl Supervisor {
 
     /// Waits until a critical task exits unexpectedly.
     pub async fn critical_task_exited(&mut self) -> CriticalTaskExit {
-        self.exit_rx
-            .recv()
-            .await
-            .expect("the supervisor itself holds a sender")
+        self.exits.next().await
     }
 
     /// Stops all stages in reverse order, waiting up to `STAGE_STOP_TIMEOUT` for each.
@@ -91,15 +70,13 @@ impl Supervisor {
 #[derive(Debug, Clone)]
 pub struct Stage {
     name: Arc<str>,
-    stopping: CancellationToken,
-    tasks: TaskTracker,
-    exit_tx: mpsc::UnboundedSender<CriticalTaskExit>,
+    tasks: TaskGroup<CriticalTaskExit>,
 }
 
 impl Stage {
     /// Returns a token that is cancelled when the stage stops. Tasks should then return.
     pub fn stopping(&self) -> CancellationToken {
-        self.stopping.clone()
+        self.tasks.stopping()
     }
 
     /// Spawns a task that must run for as long as the stage does.
@@ -110,13 +87,7 @@ impl Stage {
     /// Like `spawn_critical`, but drops the task when the stage stops. For a loop that needs no
     /// cleanup.
     pub fn spawn_until_stopped(&self, name: &str, task: impl Future<Output = ()> + Send + 'static) {
-        let stopping = self.stopping();
-        self.spawn_critical(name, async move {
-            tokio::select! {
-                () = stopping.cancelled() => {}
-                () = task => {}
-            }
-        });
+        self.spawn_critical(name, until_stopped(self.stopping(), task.boxed()));
     }
 
     /// Like `spawn_critical`, on another runtime.
@@ -126,32 +97,27 @@ impl Stage {
         name: &str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        // With the box, tokio's task code is compiled once, instead of for each caller.
-        self.watch(name, runtime.spawn(task.boxed()));
+        self.spawn_vital(runtime, name, task.map(Ok).boxed());
     }
 
-    /// Reports the exit of a critical task.
-    fn watch(&self, name: &str, handle: JoinHandle<()>) {
-        let (stage, task) = (self.name.to_string(), name.to_owned());
-        let (stopping, exit_tx) = (self.stopping.clone(), self.exit_tx.clone());
-        self.tasks.spawn(async move {
-            let reason = match handle.await {
-                Ok(()) => "returned",
-                Err(error) if error.is_panic() => "panicked",
-                Err(_) => return,
+    fn spawn_vital(&self, runtime: &Handle, name: &str, future: VitalFuture) {
+        let stage = self.name.to_string();
+        let task = name.to_owned();
+        let report = move |cause| {
+            let reason = match cause {
+                ExitCause::Returned(_) => "returned",
+                ExitCause::Panicked => "panicked",
+                ExitCause::Dropped => return None,
             };
-            if !stopping.is_cancelled() {
-                error!(stage, task, reason, "a critical task exited unexpectedly");
-                // The receiver is gone if the process is already shutting down.
-                exit_tx
-                    .send(CriticalTaskExit {
-                        stage,
-                        task,
-                        reason,
-                    })
-                    .ok();
-            }
-        });
+            error!(stage, task, reason, "a critical task exited unexpectedly");
+            Some(CriticalTaskExit {
+                stage,
+                task,
+                reason,
+            })
+        };
+        self.tasks
+            .spawn_vital(runtime, Span::none(), future, report);
     }
 
     /// Spawns a task that may finish, such as one for a connection or a stream.
@@ -161,7 +127,6 @@ impl Stage {
 
     fn spawn_boxed(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         let stage = self.name.clone();
-        // There are tens of thousands of these tasks, so avoid a watcher task.
         let task = AssertUnwindSafe(task).catch_unwind().map(move |outcome| {
             if outcome.is_err() {
                 error!(stage = &*stage, task = name, "panicked");
@@ -172,17 +137,16 @@ impl Stage {
 
     /// Cancels the stage and waits up to `STAGE_STOP_TIMEOUT` for its tasks.
     pub async fn stop(&self) {
-        debug!(stage = &*self.name, tasks = self.tasks.len(), "stopping");
-        self.stopping.cancel();
-        self.tasks.close();
-        if tokio::time::timeout(STAGE_STOP_TIMEOUT, self.tasks.wait())
-            .await
-            .is_err()
-        {
+        debug!(
+            stage = &*self.name,
+            tasks = self.tasks.running(),
+            "stopping"
+        );
+        let tasks = self.tasks.stop(STAGE_STOP_TIMEOUT).await;
+        if tasks > 0 {
             warn!(
                 stage = &*self.name,
-                tasks = self.tasks.len(),
-                "tasks did not stop in time; continuing shutdown without them"
+                tasks, "tasks did not stop in time; continuing shutdown without them"
             );
         } else {
             info!(stage = &*self.name, "stopped");
@@ -222,8 +186,6 @@ mod tests {
     async fn stages_stop_in_reverse_without_reporting_critical_exits() {
         let order = Arc::new(Mutex::new(Vec::new()));
         let mut supervisor = Supervisor::new();
-        let mut exit_rx = supervisor.exit_rx;
-        supervisor.exit_rx = mpsc::unbounded_channel().1;
         for name in ["first", "second", "third"] {
             let stage = supervisor.stage(name);
             let (stopping, order) = (stage.stopping(), Arc::clone(&order));
@@ -232,8 +194,9 @@ mod tests {
                 order.lock().push(name);
             });
         }
+        let mut exits = std::mem::take(&mut supervisor.exits);
         supervisor.stop().await;
         assert_eq!(vec!["third", "second", "first"], *order.lock());
-        assert!(exit_rx.recv().await.is_none());
+        assert!(exits.next().now_or_never().is_none());
     }
 }

@@ -14,7 +14,6 @@ use crate::stub;
 use crate::sync::pending::ObservedItem;
 use crate::sync::resource_index::ResourceIndex;
 use controller_model::gateway::resolve;
-use controller_model::kinds::gateway::GATEWAY_LEVEL;
 use controller_model::testing::TestLog;
 use controller_model::{Command, Kind, Name, Observe};
 
@@ -54,7 +53,6 @@ fn desired_with(
         panic!("the Gateway was rejected");
     };
     let mut log = TestLog::new();
-    log.set_level(GATEWAY_LEVEL);
     log.run(Command::Observe(Observe {
         namespaces: vec!["shop".to_owned()],
         objects: vec![observed],

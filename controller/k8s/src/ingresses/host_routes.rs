@@ -3,9 +3,9 @@
 use k8s_openapi::api::networking::v1::Ingress;
 use serde_json::{Value, json};
 use xds_api::gateway::{ANY_HOST, shard_of};
-use xds_api::ingress::OtherRoute;
 
 use super::changes::is_generated;
+use controller_ingress::OtherRoute;
 use controller_model::gateway::{ResolvedGateway, rule_policies};
 use controller_model::{Kind, Mesh, ObjectKey, State};
 

@@ -7,16 +7,15 @@ use std::sync::Arc;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::ResourceExt;
 use serde_json::{Value, json};
-use xds_api::ingress::{
-    self, Environment, Finding, Input, OtherRoute, PROTECTION_GAP, Reference, ServiceLookup,
-    Severity,
-};
 
 use super::changes::is_generated;
 use super::host_routes;
 use super::polled::PolledObjects;
 use crate::client::cache::CachedObjects;
 use crate::sync::resource_index::managed_elsewhere;
+use controller_ingress::{
+    Environment, Finding, Input, OtherRoute, PROTECTION_GAP, Reference, ServiceLookup, Severity,
+};
 use controller_model::gateway::{ResolvedGateway, Resolver, allows_listener_set};
 use controller_model::kinds::GatewayParametersSpec;
 use controller_model::kinds::gateway::parameters::{ExternalTrafficPolicy, GatewayServiceType};
@@ -95,7 +94,7 @@ impl Planner {
         let mut admitted = BTreeMap::<Name, Vec<(usize, Value, &Value)>>::new();
         for ingress in ingresses.values() {
             let manifest = json!(**ingress);
-            let Some(found) = ingress::class_of(&manifest, &classes) else {
+            let Some(found) = controller_ingress::class_of(&manifest, &classes) else {
                 continue;
             };
             let mut planned = PlannedIngress {
@@ -105,12 +104,13 @@ impl Planner {
                 findings: Vec::new(),
                 objects: Vec::new(),
             };
-            let result = ingress::gateway_of(found.class).and_then(|(namespace, name)| {
-                let name = Name::new(namespace, name);
-                planned.gateway = Some(name.clone());
-                let gateway = environment.gateway(&name);
-                admit(ingress, &name, gateway.as_deref(), state.mesh()).map(|()| name)
-            });
+            let result =
+                controller_ingress::gateway_of(found.class).and_then(|(namespace, name)| {
+                    let name = Name::new(namespace, name);
+                    planned.gateway = Some(name.clone());
+                    let gateway = environment.gateway(&name);
+                    admit(ingress, &name, gateway.as_deref(), state.mesh()).map(|()| name)
+                });
             match result {
                 Ok(name) => admitted.entry(name).or_default().push((
                     plan.ingresses.len(),
@@ -245,7 +245,8 @@ impl MeshEnvironment<'_> {
             class: Some(class),
         });
         let inputs: Vec<_> = inputs.collect();
-        let translations = ingress::translate(&gateway.unwrap_or(Value::Null), &inputs, self);
+        let translations =
+            controller_ingress::translate(&gateway.unwrap_or(Value::Null), &inputs, self);
         for ((index, manifest, _), translation) in members.iter().zip(translations) {
             let planned = &mut plan.ingresses[*index];
             planned.findings = translation.findings;
@@ -352,10 +353,6 @@ impl Environment for MeshEnvironment<'_> {
         };
         let (from, to) = (key(from.0, from.1, "")?, key(to.0, to.1, to.2)?);
         Some(self.state.mesh().may_refer(&from, &to))
-    }
-
-    fn feature_level(&self) -> u32 {
-        self.state.mesh().level()
     }
 
     fn other_routes(&self, (namespace, name): (&str, &str), hostname: &str) -> Vec<OtherRoute> {

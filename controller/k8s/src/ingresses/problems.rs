@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use xds_api::ingress::{Finding, PROTECTION_GAP, Severity};
-
 use super::plan::{Plan, PlannedIngress};
 use super::report::{IngressReport, Verdict};
+use controller_ingress::{Finding, PROTECTION_GAP, Severity};
 use controller_model::gateway::Resolver;
 use controller_model::references::conditions::{Condition, route_conditions_with};
 use controller_model::{Kind, Mesh, ObjectKey};

@@ -13,11 +13,11 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::warn;
-use xds_api::ingress::CONTROLLER_NAME;
 
 use crate::client::timeout::with_request_timeout;
 use crate::gateways::deployed::DeployedGateways;
 use controller_core::util::telemetry::error_chain;
+use controller_ingress::CONTROLLER_NAME;
 use controller_model::Name;
 
 /// Delay before a round, so that an Ingress gets no warning about a Secret that is being fetched.

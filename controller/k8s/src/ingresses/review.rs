@@ -7,7 +7,6 @@ use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use xds_api::ingress::{Severity, class_of};
 
 use super::ingress_key;
 use super::plan::{Plan, PlannedIngress, Planner};
@@ -16,6 +15,7 @@ use crate::client::cache::CachedObjects;
 use crate::client::timeout::with_request_timeout;
 use controller_core::util::analysis;
 use controller_core::util::telemetry::error_chain;
+use controller_ingress::{Severity, class_of};
 use controller_model::State;
 
 /// The API server truncates the warnings of a request beyond 4,096 characters.

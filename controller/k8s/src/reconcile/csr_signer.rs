@@ -13,8 +13,6 @@ use k8s_openapi::api::certificates::v1::{
 };
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
-use rustls_pki_types::CertificateSigningRequestDer;
-use rustls_pki_types::pem::PemObject;
 use serde_json::json;
 use tracing::info;
 
@@ -131,7 +129,7 @@ async fn process(
 }
 
 fn sign(secrets: &ClusterSecrets, spec: &CertificateSigningRequestSpec) -> Result<String, String> {
-    let request = CertificateSigningRequestDer::from_pem_slice(&spec.request.0);
+    let request = xds_api::runtime::pem::parse_certificate_request(&spec.request.0);
     let request = request.map_err(|error| error.to_string())?;
     let key = VerifiedCsr::parse(&request).map_err(|error| error.to_string())?;
     let user = K8sUser {

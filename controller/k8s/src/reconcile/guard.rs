@@ -13,7 +13,6 @@ use k8s_openapi::api::admissionregistration::v1::{
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::FIELD_MANAGER;
 use super::webhooks::VALIDATOR;
@@ -33,9 +32,6 @@ const MAX_NAMESPACES: usize = 1_000;
 /// Returns the namespaces of the policies that an edit can detach, and of their routes' parents.
 pub(super) fn namespaces(mesh: &Mesh) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    if mesh.level() < PROTECTION_LEVEL {
-        return found;
-    }
     for policy in mesh.protective_policies(|_| true) {
         if let Some(target) = mesh.any_policy_target(&policy) {
             let route = target_key(&policy.name, target);
@@ -90,10 +86,11 @@ pub(super) async fn reconcile(
         return Ok(());
     };
     let desired = match validator.annotations().get(FAILURE_POLICY) {
+        Some(policy) if policy == "Fail" => {
+            webhooks(validator.webhooks.unwrap_or_default(), &namespaces)
+        }
         // `kubectl apply` leaves the guard of an earlier installation behind.
-        Some(policy) if policy != "Fail" => Vec::new(),
-        // The chart of 0.4.0 has no annotation, and creates the guard only for `Fail`.
-        _ => webhooks(validator.webhooks.unwrap_or_default(), &namespaces),
+        _ => Vec::new(),
     };
     if guard.webhooks.unwrap_or_default() == desired {
         return Ok(());
@@ -169,11 +166,8 @@ mod tests {
         let Command::WriteObjects(write) = puts(&objects.concat()) else {
             unreachable!();
         };
-        for (level, expected) in [(3, &[][..]), (4, &["edge", "routed", "selected"])] {
-            let mut log = TestLog::new();
-            log.set_level(level);
-            let found = namespaces(&log.state.mesh().with_write(&write));
-            assert_eq!(Vec::from_iter(found), expected);
-        }
+        let log = TestLog::new();
+        let found = namespaces(&log.state.mesh().with_write(&write));
+        assert_eq!(Vec::from_iter(found), ["edge", "routed", "selected"]);
     }
 }

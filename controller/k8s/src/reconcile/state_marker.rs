@@ -44,10 +44,8 @@ impl StateMarker {
 
     /// Returns whether the current StatefulSet has had a mesh on its volumes.
     pub(super) async fn is_set(&self) -> Result<bool, kube::Error> {
-        let marker = match self.maps.get(CONFIG_MAP).await {
-            // The chart of an earlier release grants no access, so it has no marker either.
-            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => return Ok(false),
-            result => result?,
+        let Some(marker) = self.maps.get_opt(CONFIG_MAP).await? else {
+            return Ok(false);
         };
         let uid = self.durable_set().await?.and_then(|set| set.uid());
         Ok(marker

@@ -8,7 +8,6 @@ use crate::sync::compact::CompactJson;
 use crate::sync::pending::{ItemKey, ObservedItem, PendingChanges};
 use crate::sync::resource_index::ResourceIndex;
 use controller_capabilities::LimitedProxies;
-use controller_model::kinds::gateway::GATEWAY_LEVEL;
 use controller_model::testing::observe::too_many_services;
 use controller_model::testing::{TestLog, instance};
 use controller_model::{Command, MeshMode, Name, ObservedObject};
@@ -328,14 +327,13 @@ fn settings_with_too_few_addresses_are_rejected_until_enough_are_free() {
     settings.metadata.name = Some("default".to_owned());
     settings.metadata.namespace = None;
     let item = fixture.index.put(Kind::MeshSettings, settings).unwrap();
-    // All at once, as a new leader observes them.
     let services = too_many_services()
         .objects
         .into_iter()
         .map(ObservedItem::Object);
-    services
-        .chain([item])
-        .for_each(|item| fixture.pending.upsert(item));
+    services.for_each(|item| fixture.pending.upsert(item));
+    fixture.commit_all();
+    fixture.pending.upsert(item);
     fixture.commit_all();
     let actual = |fixture: &Fixture| summarize(&fixture.desired().unwrap()["conditions"]);
     assert_eq!(actual(&fixture), ["Accepted False AddressesExhausted"]);
@@ -423,14 +421,17 @@ fn partial_support_is_reported_while_such_clients_exist() {
 #[test]
 fn a_proxy_that_cannot_enforce_a_policy_is_named_in_its_status() {
     let mut fixture = Fixture::new();
-    fixture.log.set_level(xds_api::node::LEVEL);
-    let spec = json!({"action": "Deny", "rules": [{"to": [{"hosts": ["a.test"]}]}]});
-    fixture.put(Kind::AuthorizationPolicy, &spec, &Value::Null);
+    let issuer = json!({"issuer": "a", "audiences": ["web"], "jwksUrl": "https://a.test/keys"});
+    let spec = json!({"selector": {"matchLabels": {"app": "web"}}, "issuers": [issuer]});
+    fixture.put(Kind::JwtPolicy, &spec, &Value::Null);
+    let mut grpc_app = instance("web-1", 1);
+    grpc_app.name = Name::new("shop", "web-1");
+    let registered = fixture.log.run(Command::Register(grpc_app));
+    registered.into_result().unwrap();
     let proxies = LimitedProxies::new(&[Proxy {
-        node: "shop/old".to_owned(),
-        kind: xds_api::node::NATIVE_AGENT.to_owned(),
+        node: "shop/web-1".to_owned(),
+        kind: "gRPC Go".to_owned(),
         controller: "c1".to_owned(),
-        max_level: 1,
         ..Proxy::default()
     }]);
     let mesh = fixture.log.state.mesh();
@@ -447,13 +448,14 @@ fn a_proxy_that_cannot_enforce_a_policy_is_named_in_its_status() {
     let expected = [
         "Accepted True Accepted",
         "Enforced False ProxiesDenyTraffic",
+        "KeysReady False NoKeys",
     ];
     assert_eq!(summarize(conditions), expected);
     assert!(
         conditions[1]["message"]
             .as_str()
             .unwrap()
-            .contains("(shop/old)")
+            .contains("(shop/web-1)")
     );
 }
 
@@ -525,7 +527,7 @@ fn conflicting_routes_of_a_port_report_conflicted() {
 }
 
 #[test]
-fn a_gateways_rule_with_an_invalid_expression_blocks_its_requests_once_finalized() {
+fn a_gateways_rule_with_an_invalid_expression_blocks_its_requests() {
     let regex = |value: &str| json!({"type": "RegularExpression", "value": value});
     let header = json!({"type": "RegularExpression", "name": "a", "value": "b(?=c)"});
     let method = json!({"type": "RegularExpression", "service": "^shop(?!x)", "method": "Add"});
@@ -541,34 +543,27 @@ fn a_gateways_rule_with_an_invalid_expression_blocks_its_requests_once_finalized
         let backends = json!([{"name": "web", "port": 80}]);
         let rule = json!({"name": "admin", "matches": [condition], "backendRefs": backends});
         let route = json!({"parentRefs": [{"name": "one"}], "rules": [rule]});
-        for is_finalized in [false, true] {
-            let mut fixture = Fixture::new();
-            fixture.log.set_level(GATEWAY_LEVEL);
-            fixture.index.has_gateways = true;
-            fixture.index.is_protected = is_finalized;
-            fixture.put(kind, &route, &Value::Null);
-            let key = ObjectKey::new(kind, Name::new("shop", "one"));
-            let stored = fixture.log.state.mesh().stored(&key);
-            assert_eq!(stored.is_some(), is_finalized, "{route}");
-            if let Some(json) = stored.map(|it| it.json) {
-                let words = [
-                    &*format!("\"{widened}\""),
-                    "\"admin\"",
-                    "not a valid regular expression",
-                ];
-                assert!(
-                    words.iter().all(|it| json.contains(it)) && !json.contains("web"),
-                    "{json}"
-                );
-            }
-        }
+        let mut fixture = Fixture::new();
+        fixture.index.has_gateways = true;
+        fixture.put(kind, &route, &Value::Null);
+        let key = ObjectKey::new(kind, Name::new("shop", "one"));
+        let stored = fixture.log.state.mesh().stored(&key);
+        let json = stored.unwrap().json;
+        let words = [
+            &*format!("\"{widened}\""),
+            "\"admin\"",
+            "not a valid regular expression",
+        ];
+        assert!(
+            words.iter().all(|it| json.contains(it)) && !json.contains("web"),
+            "{json}"
+        );
     }
 }
 
 #[test]
 fn gateways_and_their_routes_get_a_stable_status() {
     let mut fixture = Fixture::new();
-    fixture.log.set_level(GATEWAY_LEVEL);
     fixture.index.has_gateways = true;
     let listener = json!({"name": "http", "port": 80, "protocol": "HTTP"});
     let gateway = json!({"gatewayClassName": "maille", "listeners": [listener]});

@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1 as core;
 use kube::{Api, Client};
 use tokio::time::Instant;
 use tracing::warn;
+use xds_api::runtime::pem;
 
 use super::pending::{ItemKey, ObservedItem, PendingChanges};
 use crate::client::timeout::with_request_timeout;
@@ -21,9 +22,6 @@ use crate::translate;
 use controller_core::identity::KeySealer;
 use controller_core::util::telemetry::error_chain;
 use controller_model::kinds::backend_tls_policy::CLIENT_CERTIFICATE_OPTION;
-use controller_model::kinds::external_auth_policy::AUTH_LEVEL;
-use controller_model::kinds::gateway::listener::TLS_OPTIONS_LEVEL;
-use controller_model::kinds::mesh_settings::trace::TRACE_EXPORT_LEVEL;
 use controller_model::kinds::secret::{CRL_KEY, HEADERS_KEY, USERS_KEY};
 use controller_model::kinds::{ConfigMapSpec, Metadata, Object, SecretSpec, StringFormat};
 use controller_model::limits::MAX_OBJECT_BYTES;
@@ -237,17 +235,15 @@ fn translate_secret(
         let value = secret.data.as_ref().and_then(|data| data.get(field));
         value.map(|bytes| bytes.0.as_slice())
     });
+    for certificates in certificate.into_iter().chain(roots) {
+        pem::stored::warn_if_malformed(key, certificates);
+    }
     let (mut spec, private_key) = SecretSpec::read(certificate, private_key, roots);
-    if let Some(crls) =
-        crls.filter(|it| !it.is_empty() && state.mesh().level() >= TLS_OPTIONS_LEVEL)
-    {
+    if let Some(crls) = crls.filter(|it| !it.is_empty()) {
         spec.read_revocation_lists(crls);
     }
-    let headers = headers.filter(|_| state.mesh().level() >= TRACE_EXPORT_LEVEL);
-    let users = users.filter(|_| state.mesh().level() >= AUTH_LEVEL);
-    let skips_lines = state.mesh().level() >= xds_api::node::PROTECTION_LEVEL;
     let private_key = private_key.or_else(|| spec.read_headers(headers?));
-    if let Some(private_key) = private_key.or_else(|| spec.read_users(users?, skips_lines)) {
+    if let Some(private_key) = private_key.or_else(|| spec.read_users(users?)) {
         let sealed = sealer.seal(state, &key.name, &mut spec, &private_key);
         sealed.map_err(|error| error.to_string())?;
     }
@@ -269,7 +265,9 @@ fn translate_secret(
 
 fn translate_config_map(key: &ObjectKey, config_map: &core::ConfigMap) -> Option<ObservedObject> {
     let roots = config_map.data.as_ref().and_then(|data| data.get("ca.crt"));
-    let spec = ConfigMapSpec::read(roots.map_or("", String::as_str).as_bytes());
+    let roots = roots.map_or("", String::as_str).as_bytes();
+    pem::stored::warn_if_malformed(key, roots);
+    let spec = ConfigMapSpec::read(roots);
     let metadata = bare_metadata(key);
     Some(ObservedObject {
         key: key.clone(),
@@ -300,7 +298,6 @@ mod tests {
     use crate::sync::resource_index::ResourceIndex;
     use controller_core::identity::Keyring;
     use controller_core::security::peer_ca::Kek;
-    use controller_model::kinds::gateway::GATEWAY_LEVEL;
     use controller_model::testing::TestLog;
 
     fn gateway(secret: &str) -> ObservedItem {
@@ -329,7 +326,6 @@ mod tests {
         let sealer = KeySealer::new(Keyring::new(Kek::new([7; 32])));
         let mut sync = CertificateSync::new(&client, sealer);
         let (mut log, mut pending) = (TestLog::new(), PendingChanges::default());
-        log.set_level(GATEWAY_LEVEL);
         log.run(Command::Observe(Observe {
             namespaces: vec!["bank".to_owned(), "shop".to_owned()],
             ..Observe::default()

@@ -10,7 +10,6 @@ use tracing::warn;
 
 use super::resource_index::{ParseOutcome, ResourceEntries};
 use controller_core::consensus::LeaderConsensus;
-use controller_model::gateway::CONTROLLER_NAME;
 use controller_model::{Kind, ObjectKey, State};
 
 /// How often the resources are examined while an upgrade is not finalized.
@@ -39,27 +38,14 @@ pub(super) async fn run(log: &dyn LeaderConsensus, entries: watch::Receiver<Reso
 
 /// Returns a resource for which the upgrade must be finalized.
 fn find_newer(entries: &ResourceEntries, state: &State) -> Option<ObjectKey> {
-    let is_our_class = |class: &str| {
-        let mut classes = entries.iter();
-        let entry =
-            classes.find(|(key, _)| key.kind() == Kind::GatewayClass && key.name.name == class);
-        entry.map_or_else(
-            || state.mesh().is_our_class(class),
-            |(_, entry)| entry.data.to_value()["spec"]["controllerName"] == CONTROLLER_NAME,
-        )
-    };
     let found = entries.iter().find(|(key, entry)| {
         let ParseOutcome::Accepted(json) = &entry.outcome else {
             return false;
         };
-        let has_our_class = || {
-            let class = &entry.data.to_value()["spec"]["gatewayClassName"];
-            class.as_str().is_some_and(is_our_class)
-        };
         state.is_finalized_by_object(key.kind(), json)
             && state.may_sync(key)
             && key.kind() != Kind::ServiceExport
-            && (!key.kind().is_gateway_kind() || entry.has_gateways || has_our_class())
+            && (!key.kind().is_gateway_kind() || entry.has_gateways)
     });
     found.map(|(key, _)| key.clone())
 }
@@ -79,8 +65,10 @@ mod tests {
     fn check(kind: Kind, spec: &Value, expected: bool) {
         let mut log = upgraded();
         log.run(Command::Observe(shop(1)));
-        let metadata =
-            json!({"name": "one", "namespace": "shop", "uid": "u", "resourceVersion": "1"});
+        let metadata = json!({
+            "name": "one", "namespace": "shop", "uid": "u", "resourceVersion": "1",
+            "labels": {"maille-test-this-level": "yes"},
+        });
         let object = serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap();
         let mut index = ResourceIndex::default();
         index.put(kind, object).ok();
@@ -97,16 +85,6 @@ mod tests {
         check(
             Kind::TrafficPolicy,
             &json!({"targetRef": target, "timeout": "1s"}),
-            false,
-        );
-        let listeners = json!([{"name": "http", "port": 80, "protocol": "HTTP"}]);
-        let gateway = |class: &str| json!({"gatewayClassName": class, "listeners": listeners});
-        check(Kind::Gateway, &gateway("maille"), true);
-        check(Kind::Gateway, &gateway("other"), false);
-        check(Kind::ServiceExport, &json!({}), false);
-        check(
-            Kind::GatewayClass,
-            &json!({"controllerName": CONTROLLER_NAME}),
             false,
         );
     }

@@ -58,10 +58,7 @@ impl K8sSyncMetrics {
                 registry.register(name, help, gauge.clone());
             }
             let help = "Objects that were missing from a Kubernetes list and are retained until a second list confirms their deletion, by kind";
-            // The second is the released name of the first.
-            for name in ["kubernetes_unconfirmed_deletions", "kubernetes_doubted"] {
-                registry.register(name, help, this.unconfirmed.clone());
-            }
+            registry.register("kubernetes_unconfirmed_deletions", help, this.unconfirmed.clone());
         });
         this
     }

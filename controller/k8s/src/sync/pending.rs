@@ -4,14 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::parking::ParkedScope;
 use crate::client::watch::WatchedKind;
 use crate::ingresses::is_generated;
 use crate::translate::endpoint_slices::is_from_slice;
 use crate::translate::topology::{self, ZoneCapacity};
-use controller_model::k8s_sync::MANAGER_LEVEL;
 use controller_model::kinds::feature_levels;
 use controller_model::{
     Instance, K8sSource, Kind, MeshMode, Name, ObjectKey, Observe, ObservedObject, State,
@@ -299,14 +297,10 @@ impl PendingChanges {
             ..Observe::default()
         };
         // A full batch must not leave a policy behind its target.
-        if state.mesh().level() >= PROTECTION_LEVEL {
-            let bytes = self.fill_batch(&mut observe, 0, state, is_policy_update);
-            self.fill_batch(&mut observe, bytes, state, |key, seen| {
-                !is_policy_update(key, seen)
-            });
-        } else {
-            self.fill_batch(&mut observe, 0, state, |_, _| true);
-        }
+        let bytes = self.fill_batch(&mut observe, 0, state, is_policy_update);
+        self.fill_batch(&mut observe, bytes, state, |key, seen| {
+            !is_policy_update(key, seen)
+        });
         observe
     }
 
@@ -451,7 +445,7 @@ fn awaits_lists(
     unlisted: &BTreeSet<WatchedKind>,
     state: &State,
 ) -> bool {
-    if unlisted.is_empty() || state.mesh().level() < PROTECTION_LEVEL {
+    if unlisted.is_empty() {
         return false;
     }
     match (key, seen) {
@@ -514,14 +508,11 @@ fn add_change(
         }
         (ItemKey::Pod(name), Some(ObservedItem::Pod(pod))) => {
             let committed = mesh.instances().get(name).map(|entry| &entry.instance);
-            // A downgraded pod stays pending, so that its other fields follow when the level rises.
-            let downgraded = pod.downgraded(mesh.level());
-            let pod = downgraded.as_ref().unwrap_or(pod);
             let unchanged = committed.is_some_and(|committed| same_pod(committed, pod));
             if !unchanged {
                 observe.pods.push(Instance::clone(pod));
             }
-            !unchanged || downgraded.is_some()
+            !unchanged
         }
         (ItemKey::Object(key), seen) => {
             let committed = state.observed().get(key);
@@ -569,12 +560,11 @@ fn add_object(observe: &mut Observe, object: &ObservedObject, state: &State) -> 
             && state.too_new(kind, json).is_none()
     };
     if !unchanged && can_commit() {
-        let manager = (mesh.level() >= MANAGER_LEVEL).then(|| object.manager.clone());
         observe.objects.push(ObservedObject {
             key: key.clone(),
             json: json.clone(),
             source: source.clone(),
-            manager: manager.unwrap_or_default(),
+            manager: object.manager.clone(),
         });
     }
     !unchanged || older.is_some()

@@ -12,7 +12,7 @@ use super::compact::CompactJson;
 use super::pending::{ItemKey, ObservedItem};
 use crate::translate;
 use crate::translate::reference_grant::ReferenceGrants;
-use crate::translate::routes::{self, RouteOptions, RouteOutcome, invalid_regexes};
+use crate::translate::routes::{self, RouteOutcome, invalid_regexes};
 use controller_model::kinds::Metadata;
 use controller_model::kinds::mesh_settings::SETTINGS_NAMESPACE;
 use controller_model::limits::MAX_OBJECT_BYTES;
@@ -67,9 +67,6 @@ pub(crate) struct ResourceIndex {
     pub(crate) has_gateways: bool,
     /// Whether the grants must be applied to the committed versions of rejected routes.
     has_stale_routes: bool,
-    /// Whether the mesh is at the feature level from which an invalid rule keeps its policies and
-    /// blocks its requests, and from which no invalid edit preserves a grant.
-    pub(crate) is_protected: bool,
 }
 
 impl ResourceIndex {
@@ -167,7 +164,7 @@ impl ResourceIndex {
         &mut self,
         state: &State,
     ) -> Vec<Result<ObservedItem, ItemKey>> {
-        if !self.is_protected || !std::mem::take(&mut self.has_stale_routes) {
+        if !std::mem::take(&mut self.has_stale_routes) {
             return Vec::new();
         }
         let reevaluate = |key: &ObjectKey, entry: &ResourceEntry| {
@@ -226,14 +223,11 @@ impl ResourceIndex {
             return None;
         }
         let parsed = if kind.is_route() {
-            let options = RouteOptions {
-                has_gateways: self.has_gateways,
-                is_protected: self.is_protected,
+            let parse = |spec: &Value| {
+                routes::parse(kind, &metadata, spec, &self.grants, self.has_gateways)
             };
-            let parse = |spec: &Value| routes::parse(kind, &metadata, spec, &self.grants, options);
             let mut outcome = parse(spec);
             if let RouteOutcome::Rejected(problems) = &outcome
-                && self.is_protected
                 && let Some(blocking) = invalid_regexes::block(spec, problems, parse)
             {
                 outcome = blocking;
@@ -264,7 +258,7 @@ impl ResourceIndex {
             }
         });
         // The last accepted version of a grant may permit what this one does not.
-        if kind == Kind::ReferenceGrant && self.is_protected && serialized.is_err() {
+        if kind == Kind::ReferenceGrant && serialized.is_err() {
             return None;
         }
         Some(match serialized {

@@ -12,7 +12,6 @@ use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::certificates::CertificateSync;
 use super::gateway_sources::{disabled, namespace_labels, touched};
@@ -32,7 +31,6 @@ use controller_core::consensus::handover::OpenHandovers;
 use controller_core::jwks::prefetch_keys;
 use controller_core::util::analysis::run_in_place;
 use controller_model::Command;
-use controller_model::kinds::gateway::GATEWAY_LEVEL;
 use controller_model::{Kind, Observe, State};
 
 /// Delay after a commit. The first change is proposed at once, and those that follow are batched: a
@@ -108,8 +106,7 @@ impl<'a> SyncSession<'a> {
             WatchedKind::Versions,
         ];
         let state = committed_state(states);
-        self.index.has_gateways = self.supports_gateways(&state);
-        self.index.is_protected = is_protected(&state);
+        self.index.has_gateways = self.syncer.gateways.is_some();
         for kind in kinds.into_iter().chain(self.initial_kinds(&state)) {
             watches.insert(kind, self.watch(kind));
         }
@@ -130,29 +127,6 @@ impl<'a> SyncSession<'a> {
         needed.map(WatchedKind::Objects).collect()
     }
 
-    /// Whether gateways are enabled, and all controllers support them.
-    fn supports_gateways(&self, state: &State) -> bool {
-        self.syncer.gateways.is_some() && state.mesh().level() >= GATEWAY_LEVEL
-    }
-
-    /// Translates routes and BackendTLSPolicies again once the feature level changes the result.
-    fn follow_feature_level(&mut self, state: &State) {
-        if !self.index.is_protected && is_protected(state) {
-            self.index.is_protected = true;
-            let has_grants = self.certificates.is_some();
-            let kinds = Kind::ALL.into_iter();
-            let kinds =
-                kinds.filter(|it| it.is_route() || (has_grants && *it == Kind::ReferenceGrant));
-            self.to_relist.extend(kinds.map(WatchedKind::Objects));
-        }
-        if !self.index.has_gateways && self.supports_gateways(state) {
-            self.index.has_gateways = true;
-            let kinds = Kind::ALL.into_iter();
-            let kinds = kinds.filter(|kind| kind.is_route() || *kind == Kind::BackendTlsPolicy);
-            self.to_relist.extend(kinds.map(WatchedKind::Objects));
-        }
-    }
-
     /// Applies changed grants to the routes, also to the committed versions of rejected ones.
     fn follow_grants(&mut self, state: &State) {
         for seen in self.index.reevaluate_routes() {
@@ -169,9 +143,7 @@ impl<'a> SyncSession<'a> {
     /// Whether nothing waits for a change of the committed state.
     fn is_idle(&self, state: &State) -> bool {
         let certificates = self.certificates.as_ref();
-        self.pending.is_empty()
-            && certificates.is_none_or(|sync| sync.is_current(state.mesh()))
-            && self.index.is_protected == is_protected(state)
+        self.pending.is_empty() && certificates.is_none_or(|sync| sync.is_current(state.mesh()))
     }
 
     /// Runs the sync loop on the given watches.
@@ -216,7 +188,6 @@ impl<'a> SyncSession<'a> {
                 () = sleep_until_some(self.retry_at) => self.retry_at = None,
                 () = sleep_until_some(fetch_at) => {}
             }
-            self.follow_feature_level(&committed_state(states));
             self.follow_grants(&committed_state(states));
             let entries = self.index.entries();
             self.entries.send_if_modified(|published| {
@@ -476,10 +447,6 @@ impl<'a> SyncSession<'a> {
         }
         !self.is_in_doubt
     }
-}
-
-fn is_protected(state: &State) -> bool {
-    state.mesh().level() >= PROTECTION_LEVEL
 }
 
 /// Sleeps until `time`, or forever if it is `None`.

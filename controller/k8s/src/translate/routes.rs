@@ -45,24 +45,15 @@ pub(crate) enum RouteOutcome {
     AwaitingGrants,
 }
 
-/// What the mesh retains of a route.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct RouteOptions {
-    /// Whether Gateway and ListenerSet parents are retained.
-    pub(crate) has_gateways: bool,
-    /// Whether an invalid rule retains the targets of its policies.
-    pub(crate) is_protected: bool,
-}
-
-/// Parses a route.
+/// Parses a route. It retains its Gateway and ListenerSet parents only with `has_gateways`.
 pub(crate) fn parse(
     kind: Kind,
     metadata: &Metadata,
     spec: &Value,
     grants: &ReferenceGrants,
-    options: RouteOptions,
+    has_gateways: bool,
 ) -> RouteOutcome {
-    let parents: Vec<ParentRef> = mesh_parents(spec, options.has_gateways)
+    let parents: Vec<ParentRef> = mesh_parents(spec, has_gateways)
         .filter_map(parent)
         .collect();
     if parents.is_empty() {
@@ -70,7 +61,7 @@ pub(crate) fn parse(
     }
     let mut spec = spec.clone();
     let foreign = normalize(kind, &parents, &mut spec);
-    let (mut object, rejected) = match parse_lenient(kind, metadata, spec, options.is_protected) {
+    let (mut object, rejected) = match parse_lenient(kind, metadata, spec) {
         Ok(parsed) => parsed,
         Err(problems) => return RouteOutcome::Rejected(problems),
     };

@@ -147,11 +147,7 @@ impl NodeCapacities {
 
 /// Parses a CPU quantity such as `4` or `3920m`. Returns 0 if it is invalid.
 fn parse_millicores(quantity: &str) -> u64 {
-    let (number, unit) = match quantity.strip_suffix('m') {
-        Some(number) => (number, 1),
-        None => (quantity, 1000),
-    };
-    number.parse::<u64>().unwrap_or(0).saturating_mul(unit)
+    xds_api::quantity::parse(quantity).map_or(0, |cores| (cores * 1_000.0).round() as u64)
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Cluster commands: initialization, trust roots, membership and feature level.
 
 use std::sync::Arc;
-use xds_api::node::RECOVERY_LEVEL;
 
+use crate::apply::replay::OldRule;
 use crate::{
     ApplyResult, Issuer, Member, Rejection, RejectionCode, Root, RootPhase, State,
     command::{Initialize, RemoveMember, SetLevel, SetTrust},
@@ -79,7 +79,7 @@ impl State {
             old.phase() == RootPhase::Retiring
                 && next.iter().all(|root| root.certificate != old.certificate)
         };
-        if self.mesh.level >= RECOVERY_LEVEL
+        if !self.mesh.follows(OldRule::RetiredRootsAreDiscarded)
             && let Some(old) = self.mesh.roots.iter().find(is_retired)
             && let Some(successor) = self.mesh.active_root()
         {

@@ -2,22 +2,22 @@
 
 use std::sync::Arc;
 
+use crate::apply::replay::OldRule;
 use crate::{
     ApplyResult, State,
-    kinds::jwt_policy::JWT_EXTENSIONS_LEVEL,
     policies::key_sets::{KeySet, UpdateKeySet},
 };
 
 impl State {
     /// Applies an update. A removal has no effect if a policy has since started using the source.
-    /// Below feature level 3, a fetch has none unless a policy uses it.
     pub(super) fn update_key_set(&mut self, update: &UpdateKeySet) -> ApplyResult {
         let is_used = self.mesh.key_sources().contains_key(&update.source);
         let is_removal = update.jwks.is_empty() && update.error.is_empty();
         let is_changed = if is_removal {
             !is_used && self.mesh.key_sets.remove(&update.source).is_some()
         } else {
-            (is_used || self.mesh.level() >= JWT_EXTENSIONS_LEVEL) && self.record_fetch(update)
+            let is_discarded = !is_used && self.mesh.follows(OldRule::UnusedKeysAreDiscarded);
+            !is_discarded && self.record_fetch(update)
         };
         if is_changed {
             self.mesh.drop_carried_keys();

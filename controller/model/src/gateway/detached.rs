@@ -8,8 +8,6 @@
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
-use xds_api::node::PROTECTION_LEVEL;
-
 use super::routes::by_precedence;
 use super::{ListenerProtocol, ResolvedGateway, ResolvedListener, hostname_covers};
 use crate::kinds::StringFormat;
@@ -48,9 +46,6 @@ impl ResolvedGateway {
 
     /// Returns the listeners that a route guards, which are none unless it has restrictions.
     pub fn guards<'a>(&'a self, mesh: &'a Mesh, route: &ObjectKey) -> Vec<Guard<'a>> {
-        if mesh.level() < PROTECTION_LEVEL {
-            return Vec::new();
-        }
         let is_restricted = LazyCell::new(|| mesh.is_restricted(route));
         let mut guards = Vec::new();
         for parent in mesh.parents_of(route) {
@@ -92,18 +87,6 @@ impl ResolvedGateway {
                 && known.insert((it.listener.id.clone(), it.hostname))
         });
         guards
-    }
-
-    /// Returns whether a route guards a listener on which another route has one of its backends.
-    pub fn is_closed_by(&self, mesh: &Mesh, route: &ObjectKey) -> bool {
-        let guards = self.guards(mesh, route);
-        guards.iter().filter(|it| !it.is_dormant).any(|guard| {
-            let backends = mesh.guarded_backends(route, None, guard.is_admitted);
-            let mut others = backends
-                .iter()
-                .flat_map(|(it, _)| mesh.gateway_routes_to(it));
-            others.any(|it| guard.listener.has_route(mesh, it))
-        })
     }
 
     /// Returns the other listeners that can get the hosts of a ListenerSet's listener.

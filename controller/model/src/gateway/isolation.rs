@@ -4,24 +4,15 @@
 use std::collections::BTreeSet;
 
 use xds_api::match_scope::narrower_hostname;
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::{ListenerProtocol, ResolvedGateway, ResolvedListener, hostname_covers};
 use crate::{Kind, Mesh, ObjectKey};
 
 impl ResolvedGateway {
     /// Returns the unserved listeners whose clients the gateway must reject. Those of one port have
-    /// different hostnames. Proxies of every level can enforce this.
+    /// different hostnames.
     pub fn closed_listeners(&self, mesh: &Mesh) -> Vec<&ResolvedListener> {
         let unserved = self.listeners.iter().filter(|it| !it.is_served);
-        if mesh.cluster_level() < PROTECTION_LEVEL {
-            let is_closed = |it: &&ResolvedListener| {
-                it.owns_hostname
-                    && it.protocol == Some(ListenerProtocol::Https)
-                    && (it.client_validation.is_some() || it.has_own_policies(mesh))
-            };
-            return unserved.filter(is_closed).collect();
-        }
         let is_closed = |it: &&ResolvedListener| {
             self.fallback(it).is_some_and(|fallback| {
                 it.owner.kind() == Kind::Gateway || must_close_set(mesh, it, fallback)
@@ -87,9 +78,7 @@ fn must_close_set(mesh: &Mesh, lost: &ResolvedListener, fallback: &ResolvedListe
     let is_guarded = |heir: &&ObjectKey| {
         let is_opaque = heir.kind().routes_connections();
         let mut lost_routes = restricted.iter();
-        mesh.level() >= PROTECTION_LEVEL
-            && !lost.names_client_ca
-            && lost_routes.all(|it| it.kind().routes_connections() == is_opaque)
+        !lost.names_client_ca && lost_routes.all(|it| it.kind().routes_connections() == is_opaque)
     };
     // The clients of a listener that validates them go only to a route for their very hostname.
     let has_claim =

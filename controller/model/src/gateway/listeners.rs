@@ -7,7 +7,8 @@ use super::{
     ClientValidation, Failure, ListenerProtocol, ResolvedListener, certificates, condition,
     conflicts::PortClaims,
 };
-use crate::kinds::peering::{PEERING_LEVEL, PEERING_PROTOCOL};
+use crate::apply::replay::OldRule;
+use crate::kinds::peering::PEERING_PROTOCOL;
 use crate::{
     Kind, Mesh, ObjectKey,
     kinds::{
@@ -22,7 +23,6 @@ use crate::{
     },
     references::conditions::Condition,
 };
-use xds_api::node::PROTECTION_LEVEL;
 use xds_api::ports;
 
 /// The mesh, admin and metrics ports of a gateway's pod. A host can move them.
@@ -67,7 +67,7 @@ impl<'a> ListenerResolver<'a> {
         let mut drafts: Vec<_> = written.map(|spec| self.draft(owner, spec)).collect();
         let listeners: Vec<_> = drafts.iter().map(|draft| &draft.listener).collect();
         let conflicts = self.claims.claim(&listeners);
-        if owner == self.gateway && mesh.cluster_level() >= PROTECTION_LEVEL {
+        if owner == self.gateway && !mesh.follows(OldRule::HostnamesAreNotReserved) {
             self.claims.reserve(&listeners);
         }
         for (draft, conflict) in drafts.iter_mut().zip(conflicts) {
@@ -82,7 +82,7 @@ impl<'a> ListenerResolver<'a> {
     }
 
     fn draft(&mut self, owner: &ObjectKey, spec: &Listener) -> ListenerDraft {
-        let (protocol, rejected) = match protocol(spec, self.mesh.cluster_level()) {
+        let (protocol, rejected) = match protocol(self.mesh, spec) {
             Ok(protocol) => (Some(protocol), None),
             Err(failure) => (None, Some(failure)),
         };
@@ -259,7 +259,7 @@ impl ListenerDraft {
 }
 
 /// Returns a listener's protocol, or the reason why its fields are not supported.
-fn protocol(spec: &Listener, level: u32) -> Result<ListenerProtocol, Failure> {
+fn protocol(mesh: &Mesh, spec: &Listener) -> Result<ListenerProtocol, Failure> {
     let unsupported = |message: &str| Err(Failure::new("UnsupportedValue", message));
     let protocol = match (spec.protocol.as_str(), spec.tls.as_ref().map(|it| it.mode)) {
         ("HTTP" | "TCP", Some(_)) => {
@@ -271,7 +271,7 @@ fn protocol(spec: &Listener, level: u32) -> Result<ListenerProtocol, Failure> {
         ("TCP", None) if !spec.hostname.is_empty() => {
             return unsupported("a TCP connection names no host; remove `hostname`");
         }
-        (PEERING_PROTOCOL, mode) if level >= PEERING_LEVEL => {
+        (PEERING_PROTOCOL, mode) if !mesh.follows(OldRule::PeeringListenersAreUnknown) => {
             if mode.is_some() || !spec.hostname.is_empty() {
                 return unsupported(
                     "a peering listener decrypts nothing; remove `tls` and `hostname`",

@@ -47,22 +47,7 @@ pub fn listener_policies<'a>(
     policies(mesh, &key, is_own.then_some(listener.name.as_str()))
 }
 
-impl ResolvedListener {
-    /// Returns whether the listener has access policies that the Gateway as a whole lacks.
-    pub(super) fn has_own_policies(&self, mesh: &Mesh) -> bool {
-        let own = policies(mesh, &self.owner, Some(&self.name));
-        let shared = policies(mesh, &self.owner, None);
-        let restrictions = |it: GatewayPolicies<'_>| {
-            let authentication = [
-                it.jwt.map(|(name, _)| name.clone()),
-                it.basic_auth.map(|(name, _)| name.clone()),
-                it.external_auth.map(|(name, _)| name.clone()),
-            ];
-            (it.authorization.len(), authentication)
-        };
-        restrictions(own) != restrictions(shared)
-    }
-}
+impl ResolvedListener {}
 
 /// A policy, or the route of an `ExternalAuth` filter, that can reject a rule's requests.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::Mesh;
 use super::diff::changed_names;
@@ -57,7 +56,7 @@ pub struct StoredObject<'a> {
 
 macro_rules! declare_tables {
     ($($kind:ident = $number:tt, $spec:ident in $table:ident, $role:ident,
-        $name:literal, $plural:literal, $short:tt, $group:ident, level $level:literal;)*) => {
+        $name:literal, $plural:literal, $short:tt, $group:ident;)*) => {
         #[derive(Clone, Debug, Default, PartialEq)]
         pub(crate) struct ObjectTables {
             $($table: ObjectTable<kinds::$spec>,)*
@@ -137,11 +136,8 @@ impl Mesh {
     }
 
     /// Returns a key that sorts the oldest policy first (GEP-713): the index of its creation by
-    /// `maille apply`, and its creation time in Kubernetes. Below feature level 4, all are equal.
+    /// `maille apply`, and its creation time in Kubernetes.
     pub fn policy_age(&self, kind: Kind, name: &Name) -> (u64, Option<&str>) {
-        if self.cluster_level() < PROTECTION_LEVEL {
-            return (0, None);
-        }
         let table = self.tables.get(kind);
         let time = table
             .metadata(name)

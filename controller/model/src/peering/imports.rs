@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use xds_api::maille::v1::{ExportedPort, ExportedService};
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::{PeeredMesh, import_name};
+use crate::apply::replay::OldRule;
 use crate::kinds::{PeeringSpec, ServicePort, ServiceSpec, SessionAffinity};
 use crate::{Mesh, Name};
 
@@ -72,8 +72,8 @@ impl Mesh {
         let entry = self.peerings().get(name).cloned();
         let after = entry.as_ref().map(|entry| &entry.object.spec);
         let after = after.filter(|after| after.trust_domain == before.trust_domain);
-        // From that level, `carry_trust` handles changed roots.
-        let is_carried = self.level() >= PROTECTION_LEVEL;
+        // `carry_trust` handles changed roots.
+        let is_carried = !self.follows(OldRule::PeerTrustIsNotCarried);
         if after.is_none_or(|after| after.roots != before.roots && !is_carried) {
             self.links.remove(&name.name);
         }

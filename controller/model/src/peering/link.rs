@@ -24,7 +24,6 @@ pub struct PeeringLink {
     pub acked_roots: Vec<Bytes>,
     #[prost(message, optional, tag = "5")]
     pub status: Option<LinkStatus>,
-    /// From feature level 4.
     #[prost(message, repeated, tag = "6")]
     pub gateway_failures: Vec<GatewayFailure>,
 }
@@ -81,7 +80,6 @@ pub struct UpdateLink {
     pub services: Vec<ExportedService>,
     #[prost(message, repeated, tag = "7")]
     pub removed: Vec<Name>,
-    /// From feature level 4.
     #[prost(message, optional, tag = "8")]
     pub probes: Option<GatewayProbes>,
 }

@@ -6,11 +6,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use xds_api::node::PROTECTION_LEVEL;
-
 use super::PeeredMesh;
 use super::link::PeeringLink;
 use crate::Mesh;
+use crate::apply::replay::OldRule;
 use crate::kinds::PeeringSpec;
 
 /// As many as a mesh can have Peerings. Beyond that, the oldest is evicted.
@@ -35,7 +34,7 @@ impl Mesh {
     /// Hands over the trust of each domain whose Peering in effect differs from that in `before`.
     /// The revocations always remain, and the received roots unless others are declared.
     pub(crate) fn carry_trust(&mut self, before: &Self) {
-        if self.level() < PROTECTION_LEVEL {
+        if self.follows(OldRule::PeerTrustIsNotCarried) {
             return;
         }
         let after = self.clone();

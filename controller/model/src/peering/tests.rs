@@ -8,7 +8,7 @@ use xds_api::maille::v1::{ExportedPort, ExportedService, PeeringTrust};
 use super::*;
 use crate::testing::peering::{export, peered_log, peering, remote, root, update_link};
 use crate::testing::{TestLog, key_pair, service};
-use crate::{Command, Kind, ObjectKey, State};
+use crate::{Command, Kind, Name, ObjectKey, State};
 
 fn full_update() -> UpdateLink {
     UpdateLink {
@@ -117,8 +117,7 @@ fn a_changed_peering_discards_what_it_no_longer_allows() {
 #[test]
 fn new_roots_in_a_peering_lift_no_revocation_from_level_4() {
     for level in [3, 4] {
-        let (mut log, mut update) = (TestLog::new(), full_update());
-        log.set_level(level);
+        let (mut log, mut update) = (TestLog::at_level(level), full_update());
         log.put(&peering(json!({}))).into_result().unwrap();
         let identity = "spiffe://east/ns/shop/sa/web";
         let revoked = &mut update.trust.as_mut().unwrap().revoked;
@@ -134,13 +133,11 @@ fn new_roots_in_a_peering_lift_no_revocation_from_level_4() {
 }
 
 #[test]
-fn a_peering_needs_level_3_and_a_trust_domain_of_its_own() {
+fn a_peering_needs_a_trust_domain_of_its_own() {
     let problem = |log: &mut TestLog, manifest: &str| {
         let rejection = log.put(manifest).into_result().unwrap_err();
         rejection.problems[0].message.clone()
     };
-    let text = problem(&mut TestLog::new(), &peering(json!({})));
-    assert!(text.contains("feature level 3"), "{text}");
     let text = problem(
         &mut peered_log(),
         &peering(json!({"trustDomain": "test.mesh"})),
@@ -164,8 +161,7 @@ fn the_command_matches_its_level_3_bytes() {
 
 /// Returns a log whose Peering has received [`full_update`] and a revocation.
 fn linked_log(level: u32) -> TestLog {
-    let (mut log, mut update) = (TestLog::new(), full_update());
-    log.set_level(level);
+    let (mut log, mut update) = (TestLog::at_level(level), full_update());
     log.put(&peering(json!({}))).into_result().unwrap();
     let revoked = &mut update.trust.as_mut().unwrap().revoked;
     revoked.get_or_insert_default().identities = vec!["revoked".to_owned()];

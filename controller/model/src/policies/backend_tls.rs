@@ -15,14 +15,6 @@ use crate::{
     },
 };
 
-impl BackendTlsPolicy {
-    /// Returns the Secret with the policy's client certificate, if it names one.
-    pub fn client_secret(&self) -> Option<Name> {
-        let name = self.spec.options.get(CLIENT_CERTIFICATE_OPTION)?;
-        Some(Name::new(self.metadata.namespace.as_str(), name.as_str()))
-    }
-}
-
 impl Mesh {
     /// Returns a policy's client certificate, or the reason why the one that it names is unusable.
     pub fn client_certificate(

@@ -5,8 +5,6 @@ pub mod claims;
 use std::collections::BTreeSet;
 use std::fmt;
 
-use xds_api::node::PROTECTION_LEVEL;
-
 use super::server_policy::ServerPolicy;
 use crate::references::conditions::Condition;
 use crate::{Kind, Mesh, Name, ObjectKey};
@@ -63,33 +61,6 @@ impl Mesh {
         let conflict = found.iter().find(|it| it.is_conflict())?;
         let message = conflict.to_string();
         Some(Condition::failed("Accepted", "Conflicted", message))
-    }
-
-    /// Returns the policies whose effect changes when the upgrade is finalized, each with the
-    /// change. Until then, conflicts go to the first policy by name.
-    pub fn reranked_policies(&self) -> Vec<(ObjectKey, String)> {
-        let (mut finalized, mut found) = (self.clone(), Vec::new());
-        finalized.level = PROTECTION_LEVEL;
-        for kind in Kind::ALL.into_iter().filter(|it| it.is_ranked_policy()) {
-            for (name, _) in self.list_stored(kind) {
-                let policy = ObjectKey::new(kind, name.clone());
-                let winners = [self, &finalized].map(|mesh| {
-                    let mut all = mesh.displacements(&policy).into_iter();
-                    all.rfind(Displacement::is_conflict).map(|it| it.winner)
-                });
-                let text = match winners {
-                    [_, Some(winner)] => format!(
-                        "will lose against {winner}, and fail `maille check`; merge the two, or delete one"
-                    ),
-                    [Some(winner), None] => {
-                        format!("will take effect where {winner} displaces it now")
-                    }
-                    [None, None] => continue,
-                };
-                found.push((policy, text));
-            }
-        }
-        found
     }
 
     /// Returns the ways in which a policy loses against others.

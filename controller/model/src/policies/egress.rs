@@ -3,8 +3,7 @@
 //! To routes and policies, the `ExternalService` `api` is a Service named `api.external`, which
 //! [`Mesh::service`] returns. It has no virtual IP and no endpoints.
 
-use xds_api::node::PROTECTION_LEVEL;
-
+pub use crate::kinds::external_service::{external_name, service_name};
 use crate::{
     Mesh, Name, in_namespace,
     kinds::{
@@ -14,18 +13,6 @@ use crate::{
         mesh_settings::SETTINGS_NAMESPACE,
     },
 };
-
-/// Returns the name under which an `ExternalService` takes the place of a Service.
-pub fn service_name(external: &Name) -> Name {
-    let name = format!("{}{EXTERNAL_SUFFIX}", external.name);
-    Name::new(external.namespace.as_str(), name)
-}
-
-/// The inverse of [`service_name`]. Returns `None` for a real Service.
-pub fn external_name(service: &Name) -> Option<Name> {
-    let name = service.name.strip_suffix(EXTERNAL_SUFFIX)?;
-    Some(Name::new(service.namespace.as_str(), name))
-}
 
 /// Returns whether a backend is an `ExternalService` that applies to only one namespace, whose
 /// editors choose its hosts.
@@ -79,9 +66,7 @@ impl Mesh {
     /// Returns whether the Envoys of the namespace `client` may use a route's backend. Envoy
     /// connects to any address of a host, so another namespace could lead it to its own loopback.
     pub fn envoy_may_use(&self, backend: &Name, client: Option<&str>) -> bool {
-        self.level() < PROTECTION_LEVEL
-            || !is_namespaced_external(backend)
-            || client == Some(backend.namespace.as_str())
+        !is_namespaced_external(backend) || client == Some(backend.namespace.as_str())
     }
 
     /// Returns whether a Service's own routes have a backend that only the Envoys of its namespace

@@ -8,7 +8,6 @@ mod status;
 use std::collections::BTreeSet;
 
 use xds_api::maille::v1::ExportedPort;
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::hops::{Hop, ServicePortName};
 use super::index::Relation;
@@ -122,7 +121,6 @@ impl Mesh {
 
     /// Returns the port whose routes pass its failover on to a backend.
     fn failover_parent(&self, backend: &ServicePortName) -> Option<ServicePortName> {
-        (self.cluster_level() >= PROTECTION_LEVEL).then_some(())?;
         let ports = self.failover_ports(&backend.0.namespace).into_iter();
         let parents = ports.filter(|(policy, port)| {
             port != backend

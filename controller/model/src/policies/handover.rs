@@ -22,9 +22,9 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use xds_api::maille::v1::Proxy;
-use xds_api::node::REVIEW_LEVEL;
 
 use super::server_policy::ServerPolicy;
+use crate::apply::replay::OldRule;
 use crate::kinds::fields::metadata::selects;
 use crate::kinds::{PortRef, ServicePort};
 use crate::references::conditions::Condition;
@@ -35,7 +35,7 @@ pub use plan::HandoverPlan;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum Stage {
-    /// The only stage of a handover from feature level 4. Like `Restricting`, without draining.
+    /// The only stage of a handover that 0.4.0 has stored. Like `Restricting`, without draining.
     Single = 0,
     /// Both sides enforce the policies, and admit the clients of the `Allow` policies.
     Granting = 1,
@@ -66,7 +66,6 @@ pub struct Handover {
     /// The mesh index that the withheld servers must ACK.
     #[prost(uint64, tag = "6")]
     pub assigned_index: u64,
-    /// This and the next fields are from feature level 5.
     #[prost(enumeration = "Stage", tag = "7")]
     pub stage: i32,
     /// The Services through which a lagging client may reach the former servers.
@@ -97,7 +96,6 @@ pub struct Assignment {
     #[prost(bool, tag = "6")]
     pub is_gained: bool,
     /// Whether only `routedBackends` leads here, so that a workload's own policy takes precedence.
-    /// From feature level 5.
     #[prost(bool, tag = "7")]
     pub is_extension: bool,
 }
@@ -189,7 +187,7 @@ impl Mesh {
     /// The proposer and the leader update a handover concurrently, so an update may be stale.
     pub(crate) fn update_handover(&mut self, mut handover: Handover) -> bool {
         let stored = self.handovers.get(&handover.name);
-        if self.level >= REVIEW_LEVEL {
+        if !self.follows(OldRule::AssignmentsOutlastPolicies) {
             // An assignment that has ended with its policy must not return.
             let is_update = handover.assigned_index > 0 || handover.is_written;
             let remaining = BTreeSet::from_iter(stored.iter().flat_map(|it| &it.assignments));
@@ -219,10 +217,10 @@ impl Mesh {
     /// Ends the assignments of a policy that is about to be deleted, or to apply elsewhere. They
     /// name it by its key, so its successor would inherit them.
     pub(crate) fn end_assignments(&mut self, key: &ObjectKey, successor: Option<&AnyObject>) {
-        let Some(old) = self
-            .server_policy(key)
-            .filter(|_| self.level >= REVIEW_LEVEL)
-        else {
+        if self.follows(OldRule::AssignmentsOutlastPolicies) {
+            return;
+        }
+        let Some(old) = self.server_policy(key) else {
             return;
         };
         let new = successor.and_then(|object| ServerPolicy::new(&key.name, object));

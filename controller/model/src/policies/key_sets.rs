@@ -7,15 +7,16 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use imbl::OrdMap;
 use xds_api::jwt::JwkSet;
 
+use crate::apply::replay::OldRule;
 use crate::{
     Kind, Mesh, Name, ObjectKey, Rollout, in_namespace,
-    kinds::jwt_policy::{DEFAULT_REFRESH_INTERVAL, JWT_EXTENSIONS_LEVEL, JwtIssuer, JwtPolicySpec},
+    kinds::jwt_policy::{DEFAULT_REFRESH_INTERVAL, JwtIssuer, JwtPolicySpec},
     references::conditions::Condition,
 };
 
 /// The condition that says whether every issuer of a policy has current keys.
 const KEYS_READY: &str = "KeysReady";
-/// The stored set of an issuer that has withdrawn all its keys. From feature level 3.
+/// The stored set of an issuer that has withdrawn all its keys.
 pub const WITHDRAWN_KEYS: &str = r#"{"keys":[]}"#;
 
 /// The location of an issuer's keys. Policies with the same source share its keys.
@@ -29,7 +30,7 @@ pub struct KeySource {
     pub discovered_issuer: String,
     /// Set, instead of `url`, for the keys that a policy had for `discovered_issuer` before its
     /// source changed. They belong to that policy alone, so that no user can choose the keys of
-    /// another's source. From feature level 3.
+    /// another's source.
     #[prost(string, tag = "3")]
     pub carried_by: String,
 }
@@ -76,15 +77,15 @@ pub struct UpdateKeySet {
     pub error: String,
 }
 
-impl JwtIssuer {
-    /// Returns the location of the keys, or `None` if they are inline.
-    pub fn key_source(&self) -> Option<KeySource> {
-        let (url, discovered_issuer) = match (&self.jwks_url, &self.discovery_url) {
+impl KeySource {
+    /// Returns the location of an issuer's keys, or `None` if they are inline.
+    pub fn of(issuer: &JwtIssuer) -> Option<Self> {
+        let (url, discovered_issuer) = match (&issuer.jwks_url, &issuer.discovery_url) {
             (Some(url), _) => (url.clone(), String::new()),
-            (None, Some(url)) => (url.clone(), self.issuer.clone()),
+            (None, Some(url)) => (url.clone(), issuer.issuer.clone()),
             (None, None) => return None,
         };
-        Some(KeySource {
+        Some(Self {
             url,
             discovered_issuer,
             carried_by: String::new(),
@@ -106,7 +107,7 @@ impl Mesh {
             .with_staged()
             .flat_map(|mesh| mesh.jwt_policies().values());
         for issuer in policies.flat_map(|entry| &entry.object.spec.issuers) {
-            let Some(source) = issuer.key_source() else {
+            let Some(source) = KeySource::of(issuer) else {
                 continue;
             };
             let interval = issuer.refresh_interval.unwrap_or(DEFAULT_REFRESH_INTERVAL);
@@ -123,7 +124,7 @@ impl Mesh {
             for (_, entry) in in_namespace(mesh.jwt_policies(), namespace) {
                 let listed = entry.object.spec.issuers.iter();
                 let named = listed.filter(|issuer| issuers.contains(&issuer.issuer));
-                sources.extend(named.filter_map(JwtIssuer::key_source));
+                sources.extend(named.filter_map(KeySource::of));
             }
         }
         sources.sort();
@@ -147,15 +148,17 @@ impl Mesh {
 
     /// Returns the set of an issuer's source, once a fetch has yielded one.
     fn fetched_keys(&self, issuer: &JwtIssuer) -> Option<&Arc<KeySet>> {
-        let set = self.key_sets.get(&issuer.key_source()?);
+        let set = self.key_sets.get(&KeySource::of(issuer)?);
         set.filter(|set| !set.jwks.is_empty())
     }
 
     /// Keeps the keys of a stored policy's issuers until their sources in `next` have any. Call it
     /// before the policy is replaced, or with `None` before it is deleted.
     pub(crate) fn carry_keys(&mut self, policy: &Name, next: Option<&JwtPolicySpec>) {
-        let stored = self.jwt_policies().get(policy).cloned();
-        let Some(stored) = stored.filter(|_| self.level() >= JWT_EXTENSIONS_LEVEL) else {
+        if self.follows(OldRule::KeysAreNotCarried) {
+            return;
+        }
+        let Some(stored) = self.jwt_policies().get(policy).cloned() else {
             return;
         };
         for issuer in &stored.object.spec.issuers {
@@ -195,7 +198,7 @@ impl Mesh {
             return Vec::new();
         }
         let has_changed = |spec: &JwtPolicySpec| {
-            let mut sources = spec.issuers.iter().filter_map(JwtIssuer::key_source);
+            let mut sources = spec.issuers.iter().filter_map(KeySource::of);
             sources.any(|source| self.key_sets.get(&source) != newer.key_sets.get(&source))
         };
         let mut names = Vec::new();
@@ -211,7 +214,7 @@ impl Mesh {
     pub fn has_key_errors(&self, policy: &ObjectKey) -> bool {
         let entries = self.jwt_policies().get(&policy.name).into_iter();
         let issuers = entries.flat_map(|entry| &entry.object.spec.issuers);
-        let mut sets = issuers.filter_map(|issuer| self.key_sets.get(&issuer.key_source()?));
+        let mut sets = issuers.filter_map(|issuer| self.key_sets.get(&KeySource::of(issuer)?));
         sets.any(|set| !set.error.is_empty())
     }
 
@@ -222,7 +225,7 @@ impl Mesh {
         }
         let (mut is_missing, mut is_stale, mut texts) = (false, false, Vec::new());
         for issuer in &self.jwt_policies().get(&key.name)?.object.spec.issuers {
-            let Some(source) = issuer.key_source() else {
+            let Some(source) = KeySource::of(issuer) else {
                 continue;
             };
             let set = self.key_sets.get(&source);

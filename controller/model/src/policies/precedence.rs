@@ -8,8 +8,6 @@
 //! port, and the newer `team` its labels. `admin` replaces `all`, and verifies the tokens. `team`
 //! applies too if it has the same issuers, and is `unverified` otherwise.
 
-use xds_api::node::PROTECTION_LEVEL;
-
 use super::server_policy::{ServerPolicy, ServerSpec};
 use crate::kinds::WorkloadSelection;
 use crate::{Kind, Mesh};
@@ -37,8 +35,7 @@ impl Mesh {
             // The policy of a route denies the requests that it cannot verify.
             let needs_verifier =
                 policy.kind() == Kind::JwtPolicy && policy.route_target().is_none();
-            let is_verified = self.cluster_level() >= PROTECTION_LEVEL
-                && verifier.is_some_and(|verifier| verifier.verifies_for(&policy));
+            let is_verified = verifier.is_some_and(|verifier| verifier.verifies_for(&policy));
             if needs_verifier && !is_verified {
                 ranked.unverified.push(policy);
             } else {
@@ -61,11 +58,9 @@ impl Mesh {
             if policy.is_fallback() && selecting.iter().any(|other| other.replaces(&policy)) {
                 continue;
             }
-            // Below the protection level, all policies of a route apply.
-            let can_lose = policy.is_exclusive()
-                && (self.cluster_level() >= PROTECTION_LEVEL || policy.route_target().is_none());
-            let mut rivals = winners.iter_mut().take_while(|_| can_lose);
-            match rivals.find(|winner| winner.policy.excludes(&policy)) {
+            let excludes =
+                |winner: &&mut Winner| policy.is_exclusive() && winner.policy.excludes(&policy);
+            match winners.iter_mut().find(excludes) {
                 Some(winner) => winner.age = winner.age.min(age(&policy)),
                 None => winners.push(Winner {
                     policy,
@@ -88,10 +83,7 @@ impl Mesh {
             // A newer policy verifies instead if it adds to the verification, so that both hold.
             let adds = newer.policy.verifies_for(&verifier.policy)
                 && !verifier.policy.verifies_for(&newer.policy);
-            if adds
-                && is_for_route(newer) == is_for_route(verifier)
-                && self.cluster_level() >= PROTECTION_LEVEL
-            {
+            if adds && is_for_route(newer) == is_for_route(verifier) {
                 index = position;
                 verifier = newer;
             }

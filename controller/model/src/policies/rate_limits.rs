@@ -13,16 +13,7 @@ use crate::kinds::policy_target::{AttachedPolicy, PolicyTarget};
 use crate::kinds::{RateLimitPolicySpec, Spec, fields::metadata::selects};
 use crate::{Kind, Mesh, Name};
 
-/// The feature level from which a server that cannot limit rates serves its traffic without a
-/// limit. Below it, the server denies the traffic: replicas of 0.2.0 must translate the same bytes.
-const FAIL_OPEN_LEVEL: u32 = 3;
-
 impl Mesh {
-    /// Returns whether a server that cannot enforce a rate limit denies all requests to the port.
-    pub fn rate_limits_fail_closed(&self) -> bool {
-        self.cluster_level() < FAIL_OPEN_LEVEL
-    }
-
     /// Returns the Service ports whose endpoints enforce a policy.
     pub fn rate_limited_services(
         &self,

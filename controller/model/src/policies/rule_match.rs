@@ -140,8 +140,7 @@ impl Mesh {
             let of_grpc = grpc
                 .iter()
                 .flat_map(|it| &it.object.spec.rules[rule].matches);
-            let of_grpc =
-                of_grpc.map(|it| grpc_match::without_leading_dot(it.clone(), self.level()));
+            let of_grpc = of_grpc.map(|it| grpc_match::without_leading_dot(it.clone()));
             let mut ranked: Vec<(Precedence, Match)> = of_http
                 .map(|it| (precedence(it), it.clone()))
                 .chain(

@@ -3,15 +3,15 @@
 
 use std::collections::BTreeSet;
 
-use xds_api::node::PROTECTION_LEVEL;
-
 use super::{lookup, references_to};
+use crate::apply::replay::OldRule;
 use crate::policies::egress::service_name;
 use crate::{Kind, Mesh, Name, ObjectKey};
 
 /// Returns whether a reference keeps its target from being deleted, or from losing a port.
 pub(super) fn may_block(mesh: &Mesh, referrer: &ObjectKey, target: &ObjectKey) -> bool {
-    mesh.level() < PROTECTION_LEVEL || referrer.name.namespace == target.name.namespace
+    referrer.name.namespace == target.name.namespace
+        || mesh.follows(OldRule::ForeignReferencesBlock)
 }
 
 /// Returns a warning if the change of an object leaves references from other namespaces dangling.

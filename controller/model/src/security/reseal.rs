@@ -6,9 +6,6 @@ use std::sync::Arc;
 use super::acme::{AcmeAccount, AcmeRecord, SealedKey, account_name};
 use crate::{AnyObject, Name, State};
 
-/// The feature level from which the cluster's secrets can be rotated.
-pub const SECRETS_ROTATION_LEVEL: u32 = 4;
-
 /// Replaces ciphertexts wherever they are stored. A value that has changed meanwhile is skipped.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Reseal {

@@ -37,9 +37,6 @@ pub struct Revocation {
     pub hosts: Vec<Name>,
 }
 
-/// The feature level from which a revocation lists its hosts.
-const HOSTS_LEVEL: u32 = 5;
-
 /// The deny list, by subject.
 pub(crate) type Revocations = OrdMap<String, Arc<Revocation>>;
 
@@ -80,9 +77,6 @@ impl State {
     /// in Unix seconds.
     pub fn revoked_hosts(&self, revocation: &Revocation, now: i64) -> Vec<Name> {
         let mesh = self.mesh();
-        if mesh.level() < HOSTS_LEVEL {
-            return Vec::new();
-        }
         let replaced = mesh.revocations.get(&revocation.subject).into_iter();
         let mut hosts = BTreeSet::from_iter(replaced.flat_map(|earlier| earlier.hosts.clone()));
         let instances = mesh.instances().values().map(|entry| &entry.instance);

@@ -4,9 +4,6 @@ use std::sync::Arc;
 
 use crate::{ApplyResult, Rejection, RejectionCode, SealedSecret, State};
 
-/// The feature level from which an external CA can sign roots.
-pub const EXTERNAL_CA_LEVEL: u32 = 3;
-
 /// The key of a future root, and the progress of its signing.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct RootRequest {

@@ -15,7 +15,7 @@ pub enum TokenPurpose {
     Workload = 1,
     /// A controller that joins the cluster.
     Controller = 2,
-    /// A mesh that peers with this one. From feature level 3.
+    /// A mesh that peers with this one.
     Peering = 3,
 }
 

@@ -33,10 +33,10 @@ pub struct Root {
     #[prost(bytes = "bytes", tag = "4")]
     pub cross_signed: Bytes,
     /// An external CA's certificate for this root's subject and key, then those of the CAs above
-    /// it (DER). The mesh itself trusts none of them. From feature level 3.
+    /// it (DER). The mesh itself trusts none of them.
     #[prost(bytes = "bytes", repeated, tag = "5")]
     pub external_chain: Vec<Bytes>,
-    /// Whether an administrator has reported the key as stolen. From feature level 4.
+    /// Whether an administrator has reported the key as stolen.
     #[prost(bool, tag = "6")]
     pub is_compromised: bool,
 }

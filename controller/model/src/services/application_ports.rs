@@ -5,7 +5,7 @@ use xds_api::maille::v1::Enrolment;
 use xds_api::port_set::PortSet;
 
 use crate::kinds::MtlsPort;
-use crate::{ADDRESSING_LEVEL, Instance, Mesh, MeshMode};
+use crate::{Instance, Mesh, MeshMode};
 
 impl Instance {
     /// Returns the ports on which its proxy can accept mesh TLS besides the mesh port.
@@ -15,10 +15,10 @@ impl Instance {
 }
 
 impl Mesh {
-    /// Returns the port that carries mTLS. Proxies of an older level know only the mesh port.
+    /// Returns the port that carries mTLS.
     pub fn mtls_port(&self) -> MtlsPort {
-        let settings = self.settings().filter(|_| self.level() >= ADDRESSING_LEVEL);
-        settings.map_or(MtlsPort::Mesh, |entry| entry.object.spec.mtls.port)
+        self.settings()
+            .map_or(MtlsPort::Mesh, |entry| entry.object.spec.mtls.port)
     }
 
     /// Returns whether clients on other hosts dial `port` itself, instead of the mesh port.

@@ -6,7 +6,6 @@ use std::{
     sync::Arc,
 };
 
-use xds_api::node::PROTECTION_LEVEL;
 use xds_api::runtime::address_guard::classify;
 
 use crate::peering::imported_name;
@@ -241,10 +240,8 @@ impl Mesh {
         // host-local listeners. The API server does not prevent it: `127.0.0.1` is a valid name in
         // an FQDN EndpointSlice, and nodes report their pods' addresses themselves.
         let is_authenticated = endpoint.mesh != MeshMode::None;
-        let is_forbidden = |address: &IpAddr| {
-            is_host_local(address)
-                || (self.cluster_level() >= PROTECTION_LEVEL && classify(*address).is_some())
-        };
+        let is_forbidden =
+            |address: &IpAddr| is_host_local(address) || classify(*address).is_some();
         let targets_localhost = !is_authenticated
             && self.is_k8s_namespace(&name.namespace)
             && endpoint.addresses.iter().any(is_forbidden);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::kinds::ServiceSpec;
 use crate::multimap::{self, MultiMap};
-use crate::{ADDRESSING_LEVEL, HostPort, Instance, KUBE_PROXY_LEVEL, Mesh, MeshMode, Name};
+use crate::{HostPort, Instance, Mesh, MeshMode, Name};
 
 /// An index derived from Services and pods. It is never stored.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -71,9 +71,6 @@ impl Mesh {
         if let Some(service) = self.vip_owner(&address.ip()) {
             return Some((service, address.port()));
         }
-        if self.level < KUBE_PROXY_LEVEL {
-            return None;
-        }
         let exposed = self
             .at_node_port(address)
             .or_else(|| self.at_external_ip(address))?;
@@ -100,9 +97,6 @@ impl Mesh {
 
     /// Returns the address of the meshed pod's port that a node's `hostPort` leads to.
     pub fn behind_host_port(&self, address: SocketAddr) -> Option<SocketAddr> {
-        if self.level < ADDRESSING_LEVEL {
-            return None;
-        }
         let names = self.exposure.host_ports.get(&address)?.iter();
         let entries = names.filter_map(|name| self.instances.get(name));
         let pod = &entries.max_by_key(|entry| entry.changed_at)?.instance;

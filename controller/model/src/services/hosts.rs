@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use super::endpoint::is_host_local;
-use crate::{ADDRESSING_LEVEL, InstanceEntry, Mesh, Name};
+use crate::{InstanceEntry, Mesh, Name};
 
 impl Mesh {
     /// Returns all hosts that have registered an address.
@@ -47,7 +47,7 @@ impl Mesh {
         is_believed: impl Fn(&InstanceEntry) -> bool,
     ) -> Option<&Arc<InstanceEntry>> {
         let (ip, port) = (address.ip(), address.port());
-        if self.level() < ADDRESSING_LEVEL || is_host_local(&ip) {
+        if is_host_local(&ip) {
             return None;
         }
         let hosts = self.hosts_at(&ip);

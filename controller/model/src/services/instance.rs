@@ -2,11 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use xds_api::node::PROTECTION_LEVEL;
-
-use crate::{
-    ADDRESSING_LEVEL, K8sSource, KUBE_PROXY_LEVEL, Labels, Name, SCOPE_LEVEL, kinds::AccessLog,
-};
+use crate::{K8sSource, Labels, Name, kinds::AccessLog};
 
 /// The protocol of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
@@ -194,33 +190,6 @@ impl Instance {
     /// listed ports.
     pub fn is_pod(&self) -> bool {
         self.source.is_some() && self.other_ports.is_some()
-    }
-
-    /// Returns a copy without the fields that a feature level lacks, or `None` if it sets none.
-    pub fn downgraded(&self, level: u32) -> Option<Self> {
-        let is_newer = self.draining || !self.node_addresses.is_empty() || self.owner.is_some();
-        let mut older = (is_newer && level < KUBE_PROXY_LEVEL).then(|| Self {
-            draining: false,
-            node_addresses: Vec::new(),
-            owner: None,
-            ..self.clone()
-        });
-        if self.linkerd_domain.is_some() && level < PROTECTION_LEVEL {
-            older.get_or_insert_with(|| self.clone()).linkerd_domain = None;
-        }
-        let has_addressing = !self.redirected_ports.is_empty()
-            || !self.host_ports.is_empty()
-            || !self.verified_address.is_empty();
-        if has_addressing && level < ADDRESSING_LEVEL {
-            let older = older.get_or_insert_with(|| self.clone());
-            older.redirected_ports.clear();
-            older.host_ports.clear();
-            older.verified_address.clear();
-        }
-        if !self.scope.is_empty() && level < SCOPE_LEVEL {
-            older.get_or_insert_with(|| self.clone()).scope.clear();
-        }
-        older
     }
 
     /// Returns the port with this number.

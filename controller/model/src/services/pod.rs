@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use crate::{
-    Health, Instance, InstanceEntry, KUBE_PROXY_LEVEL, Mesh, MeshMode, Name,
+    Health, Instance, InstanceEntry, Mesh, MeshMode, Name,
     kinds::{ServicePort, ServiceSpec},
     multimap,
 };
@@ -52,15 +52,13 @@ impl Mesh {
     }
 
     /// Returns the meshed pod that has the address of an EndpointSlice endpoint.
-    ///
-    /// Below [`KUBE_PROXY_LEVEL`] the pod must be in the slice's namespace.
     pub(crate) fn pod_behind(&self, endpoint: &Instance) -> Option<&Arc<InstanceEntry>> {
         if endpoint.source.is_none() || endpoint.mesh() != MeshMode::None {
             return None;
         }
         let pod = self.pod_at(&endpoint.ip_addresses().next()?)?;
         let is_reachable = pod.instance.name.namespace == endpoint.name.namespace
-            || (self.level >= KUBE_PROXY_LEVEL && endpoint.slice_service().is_some());
+            || endpoint.slice_service().is_some();
         (is_reachable && pod.instance.mesh() != MeshMode::None).then_some(pod)
     }
 

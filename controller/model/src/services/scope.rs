@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use crate::kinds::StringFormat;
+use crate::kinds::workload::split_scope_entry;
 use crate::references::upstream_service;
 use crate::{Mesh, Name, in_namespace};
 
@@ -38,24 +38,13 @@ impl ServiceScope {
 
     /// Parses entries of the forms `NAME`, `NAMESPACE/NAME` and `NAMESPACE/*`, where the namespace
     /// `.` stands for `own_namespace`. Without entries, there is no scope.
-    pub(crate) fn parse<'a>(
+    fn parse<'a>(
         entries: impl IntoIterator<Item = &'a str>,
         own_namespace: &str,
     ) -> Result<Option<Self>, String> {
-        let is_label = |text: &str| StringFormat::Label.check(text).is_ok();
         let mut scope = Self::default();
         for entry in entries {
-            let (namespace, name) = entry.split_once('/').unwrap_or((".", entry));
-            // A lone `*` looks like the whole mesh.
-            let is_valid = (namespace == "." || is_label(namespace))
-                && (name == "*" || is_label(name))
-                && entry != "*";
-            if !is_valid {
-                return Err(format!(
-                    "{entry:?} is not valid; use `NAME`, `NAMESPACE/NAME`, `NAMESPACE/*`, or `./*` for the workload's own namespace; an empty scope has all Services"
-                ));
-            }
-
+            let (namespace, name) = split_scope_entry(entry)?;
             let namespace = if namespace == "." {
                 own_namespace
             } else {
@@ -159,7 +148,6 @@ mod tests {
             service("shop", "other", 53),
         ];
         let mut log = TestLog::new();
-        log.set_level(crate::SCOPE_LEVEL);
         log.put(&(services.concat() + workload))
             .into_result()
             .unwrap();

@@ -1,14 +1,12 @@
 //! The endpoints of EndpointSlices that Kubernetes did not generate from a selector.
 //!
 //! Each is stored as an instance that carries [`SERVICE_NAME_LABEL`]. As in kube-proxy, it belongs
-//! to the Service of that name, whether or not the Service has a selector. Below
-//! [`KUBE_PROXY_LEVEL`] the lookups here find nothing, and only Services without a selector have
-//! such endpoints: they are stored with the label as their selector.
+//! to the Service of that name, whether or not the Service has a selector.
 
 use std::collections::BTreeMap;
 
 use crate::kinds::{PortRef, ServicePort, ServiceSpec};
-use crate::{Instance, KUBE_PROXY_LEVEL, Mesh, Name, ServiceEndpoint};
+use crate::{Instance, Mesh, Name, ServiceEndpoint};
 
 /// The label with which an EndpointSlice names its Service.
 pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
@@ -39,8 +37,7 @@ impl Mesh {
     /// Returns an instance if it is an EndpointSlice endpoint.
     pub(crate) fn slice_instance(&self, name: &Name) -> Option<&Instance> {
         let instance = &self.instances.get(name)?.instance;
-        let is_listed = self.level >= KUBE_PROXY_LEVEL && instance.slice_service().is_some();
-        is_listed.then_some(instance)
+        instance.slice_service().is_some().then_some(instance)
     }
 
     fn slice_instances(&self, service: &Name) -> Vec<&Instance> {

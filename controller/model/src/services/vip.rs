@@ -7,8 +7,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use imbl::{OrdMap, OrdSet};
 use ipnet::{Ipv4Net, Ipv6Net};
-use xds_api::node::PROTECTION_LEVEL;
 
+use crate::apply::replay::OldRule;
 use crate::peering::{import_name, imported_name};
 use crate::{
     Mesh, Name,
@@ -125,7 +125,7 @@ impl VipPool {
 
     fn release(&mut self, mesh: &mut Mesh, name: &Name, vip: Vip, log_index: u64) {
         mesh.vips.remove(name);
-        if mesh.level() >= PROTECTION_LEVEL && imported_name(name).is_some() {
+        if imported_name(name).is_some() && !mesh.follows(OldRule::ImportsLoseTheirAddresses) {
             self.former.insert(name.clone(), vip, log_index);
         }
         for address in vip.addresses() {

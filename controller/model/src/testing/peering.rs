@@ -71,7 +71,6 @@ pub fn update_link(log: &mut TestLog, update: UpdateLink) {
 
 pub fn peered_log() -> TestLog {
     let mut log = TestLog::new();
-    log.set_level(3);
     log.put(&peering(json!({}))).into_result().unwrap();
     log
 }

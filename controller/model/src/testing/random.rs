@@ -46,8 +46,7 @@ pub struct RandomChanges {
 
 impl RandomChanges {
     pub fn new(seed: u64) -> Self {
-        let mut log = TestLog::new();
-        log.set_level(xds_api::node::LEVEL);
+        let log = TestLog::new();
         let mut random = DefaultHasher::new();
         random.write_u64(seed);
         Self {

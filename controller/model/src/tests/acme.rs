@@ -7,27 +7,19 @@ use crate::testing::{TestLog, key_pair};
 use crate::{Command, State};
 
 #[test]
-fn acme_needs_level_3_a_hostname_and_an_http_listener() {
-    let check = |level: u32, listeners: &str, expected: &str| {
+fn acme_needs_a_hostname_and_an_http_listener() {
+    let check = |listeners: &str, expected: &str| {
         let mut log = TestLog::new();
-        log.set_level(level);
         let found = format!("{:?}", log.put(&gateway(listeners)).into_result());
         assert!(found.contains(expected), "{found}");
     };
-    check(3, LISTENERS, "Ok(");
-    check(2, LISTENERS, "needs feature level 3");
+    check(LISTENERS, "Ok(");
+    check(&LISTENERS.replace("a.example", "'*.example'"), "wildcard");
     check(
-        3,
-        &LISTENERS.replace("a.example", "'*.example'"),
-        "wildcard",
-    );
-    check(
-        3,
         &LISTENERS.replace(", hostname: a.example", ""),
         "`hostname`",
     );
     check(
-        3,
         &LISTENERS.replace("HTTP}", "TCP}"),
         "add an `HTTP` listener",
     );
@@ -35,14 +27,13 @@ fn acme_needs_level_3_a_hostname_and_an_http_listener() {
         "a.example",
         "a.example, tls: {certificateRefs: [{name: own}]}",
     );
-    check(3, &named, "Secret default/own does not exist");
+    check(&named, "Secret default/own does not exist");
 }
 
 #[test]
 fn a_listener_is_served_once_it_has_a_certificate() {
     let check = |edit: fn(&mut AcmeRecord), is_served: bool, reason: &str| {
         let mut log = TestLog::new();
-        log.set_level(3);
         log.put(&gateway(LISTENERS)).into_result().unwrap();
         let mut update = update(&key_pair().0);
         edit(&mut update.records[0]);

@@ -760,3 +760,9 @@ fn port_takes_one_tcp_route_and_only_if_not_http() {
     let effective: [Vec<String>; 3] = [80, 81, 82].map(effective);
     assert_eq!(effective, [["whole"], ["one"], ["one"]]);
 }
+
+#[test]
+fn the_objects_of_the_quickstart_fit_together() {
+    let text = include_str!("../../../../docs/quickstart/mesh.yaml");
+    TestLog::new().put(text).into_result().unwrap();
+}

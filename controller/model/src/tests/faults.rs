@@ -2,7 +2,7 @@
 
 use crate::command::StageObjects;
 use crate::testing::{TestLog, puts, service};
-use crate::{ApplyResult, Command, Kind, Member, Mesh, MeshChange, Name, ObjectKey, State};
+use crate::{ApplyResult, Command, Kind, Mesh, MeshChange, Name, ObjectKey, State};
 
 /// Ten seconds after the start of a `TestLog`.
 const EXPIRY: &str = ", expiresAt: '2027-01-15T08:00:10Z'";
@@ -21,7 +21,6 @@ fn route(rule: &str) -> String {
 
 fn log() -> TestLog {
     let mut log = TestLog::new();
-    log.set_level(2);
     log.put(&service("web")).into_result().unwrap();
     log
 }
@@ -43,23 +42,6 @@ fn is_expired(mesh: &Mesh) -> bool {
 fn check_snapshot(state: &State) {
     let bytes: Vec<u8> = state.encode().flatten().collect();
     assert_eq!(State::decode(&bytes[..]).unwrap().mesh(), state.mesh());
-}
-
-#[test]
-fn a_fault_policy_is_rejected_before_the_feature_level_rises() {
-    let mut log = TestLog::new();
-    let older = Member {
-        id: 2,
-        name: "c2".to_owned(),
-        min_level: 1,
-        max_level: 1,
-        ..Member::default()
-    };
-    log.run(Command::PutMember(older)).into_result().unwrap();
-    let applied = log.put(&(service("web") + &policy("p", "name: web", "")));
-    let level = xds_api::node::LEVEL;
-    let reason = format!("support feature level {level}; upgrade c2 first");
-    check_rejected(applied, &reason);
 }
 
 #[test]

@@ -48,7 +48,6 @@ fn grant(namespace: &str, from: &str, to: &str) -> String {
 
 fn log() -> TestLog {
     let mut log = TestLog::new();
-    log.set_level(xds_api::node::LEVEL);
     let secrets = tls_secret("default", "own") + &tls_secret("vault", "shared");
     log.put(&(service("web") + &secrets)).into_result().unwrap();
     log
@@ -279,20 +278,9 @@ fn a_tls_policy_reports_to_the_gateways_of_its_service() {
 }
 
 #[test]
-fn gateways_need_the_feature_level() {
-    let target = "targetRef: {kind: Gateway, name: edge}, rules: [{}]";
-    let policy = object(Kind::AuthorizationPolicy, "p", target);
-    let log = TestLog::new();
-    for yaml in [edge(HTTP, ""), route("r", "", ""), policy] {
-        assert!(log.state.check_level(&puts(&yaml)).is_err(), "{yaml}");
-    }
-}
-
-#[test]
 fn the_older_route_wins() {
     let check = |level: u32, order: [&str; 2]| {
-        let mut log = TestLog::new();
-        log.set_level(level);
+        let mut log = TestLog::at_level(level);
         log.put(&(service("web") + &edge(HTTP, "")))
             .into_result()
             .unwrap();

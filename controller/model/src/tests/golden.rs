@@ -209,7 +209,7 @@ fn k8s_batch_matches_level_1_bytes() {
     };
     let golden = check("command_observe.hex", &proposal.encode());
     assert_eq!(Proposal::decode(golden.into()).unwrap(), proposal);
-    let mut log = TestLog::new();
+    let mut log = TestLog::at_level(1);
     log.run(Command::Observe(sync_batch()));
     let bytes: Vec<u8> = log.state.encode().flatten().collect();
     let golden = check("snapshot_observed.hex", &bytes);
@@ -228,7 +228,7 @@ fn revocations_match_level_1_bytes() {
             }),
         ),
     ];
-    let mut log = TestLog::new();
+    let mut log = TestLog::at_level(1);
     for (name, command) in commands {
         let proposal = Proposal {
             author: "spiffe://test.mesh/admin/ann".to_owned(),
@@ -269,7 +269,7 @@ fn root_rotation_matches_level_1_bytes() {
     };
     let golden = check("command_set_trust_prepared.hex", &proposal.encode());
     assert_eq!(Proposal::decode(golden.into()).unwrap(), proposal);
-    let mut log = TestLog::new();
+    let mut log = TestLog::at_level(1);
     for command in [command, issue(&old)] {
         log.run(command).into_result().unwrap();
     }
@@ -316,7 +316,7 @@ fn snapshot_matches_level_1_bytes() {
 
 #[test]
 fn rollout_snapshot_matches_level_1_bytes() {
-    let mut log = TestLog::new();
+    let mut log = TestLog::at_level(1);
     log.put(&(service("web") + &service("api")));
     for (_, command) in later_commands() {
         log.run(command);
@@ -329,7 +329,7 @@ fn rollout_snapshot_matches_level_1_bytes() {
 
 #[test]
 fn responses_match_level_1_bytes() {
-    let mut log = TestLog::new();
+    let mut log = TestLog::at_level(1);
     check("answer_objects.hex", &log.put(&service("web")).encode());
     let rejection = Rejection::new(RejectionCode::Conflict, "it has changed");
     check(

@@ -27,8 +27,6 @@ fn update(log: &mut TestLog, jwks: &str, error: &str) {
 fn keys_outlive_failed_fetches_and_are_removed_only_when_unused() {
     let mut log = TestLog::new();
     log.put(&service("web")).into_result().unwrap();
-    assert!(log.put(POLICY).into_result().is_err());
-    log.set_level(2);
     log.put(POLICY).into_result().unwrap();
     // The update, and then the keys, the condition's reason and whether the policy has changed.
     let steps = [
@@ -55,14 +53,12 @@ fn keys_outlive_failed_fetches_and_are_removed_only_when_unused() {
     let deleted = log.delete(Kind::JwtPolicy, "default", "p");
     deleted.into_result().unwrap();
     update(&mut log, "", "");
-    update(&mut log, "late", "");
     assert!(log.state.mesh().key_sets().is_empty());
 }
 
 #[test]
 fn a_policy_keeps_its_keys_until_its_new_source_has_any() {
     let mut log = TestLog::new();
-    log.set_level(3);
     log.put(&service("web")).into_result().unwrap();
     let keys = |log: &TestLog, policy: &str| {
         let (mesh, name) = (log.state.mesh(), Name::new("default", policy));

@@ -216,21 +216,19 @@ fn a_revoked_host_is_no_plaintext_endpoint_from_level_5() {
         Vec::from_iter(found.into_iter().map(|endpoint| endpoint.name.name))
     };
     let both = ["unmeshed", "web-1"];
-    for (level, mut revocation, expected) in [
-        (5, identity(WEB), &both[..1]),
-        (5, certificate(0x0c, i64::MAX), &both[..1]),
-        (5, certificate(7, i64::MAX), &both),
-        (4, identity(WEB), &both),
+    for (mut revocation, expected) in [
+        (identity(WEB), &both[..1]),
+        (certificate(0x0c, i64::MAX), &both[..1]),
+        (certificate(7, i64::MAX), &both),
     ] {
         let mut log = TestLog::new();
-        log.set_level(level);
         let objects = service("web") + &both.map(workload).concat();
         log.put(&objects).into_result().unwrap();
         issue(&mut log, &[]).into_result().unwrap();
         revocation.hosts = log.state.revoked_hosts(&revocation, 0);
         let subject = revocation.subject.clone();
         log.run(Command::Revoke(revocation)).into_result().unwrap();
-        assert_eq!(endpoints(&log), expected, "{subject} at level {level}");
+        assert_eq!(endpoints(&log), expected, "{subject}");
         log.run(Command::Unrevoke(Unrevoke { subject }));
         assert_eq!(endpoints(&log), both);
     }

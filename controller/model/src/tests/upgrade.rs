@@ -7,7 +7,7 @@ use crate::Kind;
 use crate::testing::{TestLog, puts, service};
 use crate::upgrade::UpgradeBlocker;
 
-const RATE_LIMIT: &str = "{apiVersion: maille.dev/v1alpha1, kind: RateLimitPolicy, metadata: {name: web}, spec: {targetRef: {name: web}, total: {requests: 5}}}";
+const RATE_LIMIT: &str = "{apiVersion: maille.dev/v1alpha1, kind: RateLimitPolicy, metadata: {name: web, labels: {maille-test-this-level: a}}, spec: {targetRef: {name: web}, total: {requests: 5}}}";
 
 fn hold(log: &mut TestLog, value: &str) {
     let settings = format!(
@@ -54,10 +54,10 @@ fn a_dry_run_finalizes_only_for_an_object_that_needs_the_level() {
                 .is_none_or(|(found, part)| found.contains(part))
         );
     };
-    check(&log, &service("api"), 1, None);
+    check(&log, &service("api"), LEVEL - 1, None);
     check(&log, RATE_LIMIT, LEVEL, None);
     hold(&mut log, "true");
-    check(&log, RATE_LIMIT, 1, Some(HOLD_LABEL));
+    check(&log, RATE_LIMIT, LEVEL - 1, Some(HOLD_LABEL));
 }
 
 #[test]

@@ -165,7 +165,7 @@ fn matches_by_rule(mesh: &Mesh, route: &ObjectKey) -> Vec<Vec<Match>> {
     {
         for rule in &entry.object.spec.rules {
             let matches = rule.matches.iter().cloned();
-            let matches = matches.map(|it| to_http_match(&without_leading_dot(it, mesh.level())));
+            let matches = matches.map(|it| to_http_match(&without_leading_dot(it)));
             all.push(matches.collect());
         }
     }

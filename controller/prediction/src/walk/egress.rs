@@ -12,7 +12,6 @@ use super::{Sender, Walk};
 use crate::cause::Cause;
 use crate::probe::Probe;
 use controller_model::MeshMode;
-use controller_model::kinds::external_service::EgressMode as ConfiguredMode;
 
 /// Returns the listener of the `ExternalService` that lists the probe's host.
 fn listed_host(policy: &EgressPolicy, branch: &Branch, probe: &Probe) -> Option<Arc<str>> {
@@ -74,12 +73,6 @@ impl Walk<'_, '_> {
             &Cause::default(),
             "no Service or ExternalService has this host with this port and protocol",
         );
-        let is_denied = sender.mesh.egress_mode(&client.namespace) == ConfiguredMode::Deny;
-        if is_denied && policy.is_none() && sender.mesh.level() < self.configs.base.level() {
-            let text = "egress is denied, and the proxy is too old to know any exception";
-            self.trace.fail(branch, Failure::EgressDenied, &cause, text);
-            return None;
-        }
         let Some(policy) = policy.filter(|it| it.mode != EgressMode::Allow) else {
             self.trace
                 .end(branch, Outcome::Allow, &cause, "it leaves the mesh");

@@ -235,8 +235,7 @@ impl Walk<'_, '_> {
     ) -> bool {
         let (none, is_plaintext) = (Cause::default(), sender.client.peer.is_none());
         let is_foreign = sender.client.peer.as_ref().is_some_and(|it| it.is_foreign);
-        // A proxy from before 0.4.0 does not report its redirected ports, nor a host without a
-        // watcher.
+        // A host without a watcher does not report its redirected ports.
         let is_reported = !server.redirected_ports.is_empty();
         if is_plaintext && !is_reported && !server.is_pod() && server.mesh() != MeshMode::Grpc {
             let direct = branch.provided("the host does not redirect the port".to_owned());

@@ -24,7 +24,7 @@ use controller_store::log::Vote;
 /// Timeout for a voter's response. The voter only reads its own vote.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// The error message for a leader without a quorum.
-pub(crate) const NO_QUORUM: &str = "the leader cannot reach a quorum of controllers; check `maille members`. If a majority have lost their disks, see docs/guides/backup-and-restore.md";
+pub(crate) const NO_QUORUM: &str = "the leader cannot reach a quorum of controllers; check `maille members`. If a majority have lost their disks, see docs/guides/disaster-recovery.md";
 
 impl Raft {
     /// Waits until a majority of voters confirm, after this call starts, that they have no vote

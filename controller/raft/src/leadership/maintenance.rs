@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use tokio::time::{Instant, MissedTickBehavior};
+use xds_api::node::OLDEST_SERVED_LEVEL;
 
 use crate::core::{EngineMetrics, RaftNode};
 use crate::membership::members::{MembershipError, change_membership};
@@ -101,7 +102,7 @@ impl Raft {
             xds_address: settings.advertise.xds.clone(),
             admin_address: settings.advertise.admin.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            min_level: *LEVELS.start(),
+            min_level: OLDEST_SERVED_LEVEL,
             max_level: *LEVELS.end(),
         };
         if state
@@ -138,7 +139,11 @@ impl Raft {
         self.promote_learner(core, timers).await?;
         self.record_addresses(core, &state).await?;
         self.remove_orphan_records(core, &state, timers).await?;
-        self.finalize_if_due(&state).await;
+        if state.check_served().is_err() {
+            self.lead_unserved_mesh(core, &state).await?;
+        } else {
+            self.finalize_if_due(&state).await;
+        }
         let last_tick = timers.last_tick;
         let now = ((self.0.settings.clock)() / 1000).cast_signed();
         if last_tick.is_none_or(|last_tick| last_tick.elapsed() >= TICK_INTERVAL)

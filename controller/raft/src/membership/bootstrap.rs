@@ -231,11 +231,14 @@ impl Raft {
             if has_exited {
                 return;
             }
-            publish(&self.0.is_leader, latest.is_leader);
+            // The leader's tasks begin when the mesh is served, as they do after an election.
+            let is_serving_leader =
+                latest.is_leader && self.0.state.borrow().check_served().is_ok();
+            publish(&self.0.is_leader, is_serving_leader);
             publish(&self.0.is_catching_up, catching_up);
             let term = latest.is_leader.then_some(latest.term);
             core.losses.lock().observe(term, std::time::Instant::now());
-            publish(&self.0.term, term);
+            publish(&self.0.term, is_serving_leader.then_some(latest.term));
             publish(&self.0.leadership, latest);
             tokio::select! {
                 () = stopping.cancelled() => return,
@@ -316,7 +319,7 @@ impl Raft {
             max_level: *LEVELS.end(),
         };
         let awaited = "a leader to accept the join request; if there is no leader for a long \
-                       time, see docs/guides/backup-and-restore.md";
+                       time, see docs/guides/disaster-recovery.md";
         self.0.phase.send_replace(Phase::Joining(awaited.into()));
         loop {
             for address in settings.other_peers() {

@@ -22,32 +22,53 @@ const ROLLBACK_WINDOW_SECONDS: i64 = 7 * 24 * 3600;
 /// How long a controller may take to report its feature level.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Returns whether a command may be appended to the log at the feature level of `state`.
+pub(crate) fn is_admissible(state: &State, command: &Command) -> bool {
+    state.check_proposable(command).is_ok() && state.check_level(command).is_ok()
+}
+
 impl Raft {
-    /// Raises the feature level to that of this version. Returns the previous level.
+    /// Raises the feature level to that of this version, or a mesh that this version does not serve
+    /// to the oldest level that it does. Returns the previous level.
     pub async fn finalize_upgrade(&self, author: &str) -> Result<u32, FinalizeError> {
         let core = self.require_core()?;
         let state = self.read(Consistency::Consistent).await?.state;
         let previous = state.mesh().level();
+        if let Err(unserved) = state.check_served() {
+            self.raise_to_served_level(&core, unserved, author).await?;
+            return Ok(previous);
+        }
         if state.is_finalized() {
             return Ok(previous);
         }
         if let Some(blocker) = state.upgrade_blocker() {
             return Err(blocker.into());
         }
-        self.probe_levels(&core).await?;
-        let proposal = Proposal {
-            author: author.to_owned(),
-            ..self.internal_proposal(Command::SetLevel(SetLevel { level: LEVEL }))
-        };
-        // A rejection means that the level is higher already.
-        self.propose_admitted(&core, proposal).await?;
+        self.raise_level(&core, LEVEL, author).await?;
         tracing::info!(level = LEVEL, author, "finalized the upgrade");
         Ok(previous)
     }
 
+    /// Commits a feature level, once every member has confirmed that it supports that level.
+    pub(super) async fn raise_level(
+        &self,
+        core: &RaftNode,
+        level: u32,
+        author: &str,
+    ) -> Result<(), FinalizeError> {
+        self.probe_levels(core, level).await?;
+        let proposal = Proposal {
+            author: author.to_owned(),
+            ..self.internal_proposal(Command::SetLevel(SetLevel { level }))
+        };
+        // A rejection means that the level is higher already.
+        self.propose_admitted(core, proposal).await?;
+        Ok(())
+    }
+
     /// Fails unless every other member responds and supports the new level. Member records are not
     /// enough: a controller that is down may return with its old binary, and could not start.
-    async fn probe_levels(&self, core: &RaftNode) -> Result<(), FinalizeError> {
+    async fn probe_levels(&self, core: &RaftNode, level: u32) -> Result<(), FinalizeError> {
         let (inner, peers) = (&self.0, core.peers());
         let others = peers.iter().filter(|(id, _)| **id != core.node);
         let probes = others.map(|(id, peer)| async move {
@@ -55,7 +76,7 @@ impl Raft {
             let (directory, connections) = (&inner.directory, &inner.connections);
             let hello = send_hello(settings, directory, connections, address, PROBE_TIMEOUT).await;
             match hello.filter(|hello| hello.directory == peer.directory) {
-                Some(hello) if hello.max_level >= LEVEL => Ok(()),
+                Some(hello) if hello.max_level >= level => Ok(()),
                 Some(hello) => Err(UpgradeBlocker::OlderControllers(vec![hello.name]).into()),
                 None => Err(FinalizeError::Unreachable(self.name_of(*id))),
             }
@@ -69,11 +90,12 @@ impl Raft {
     /// This is checked locally, because an older leader would append the command.
     pub async fn admit(&self, proposal: &Proposal) -> Result<Option<ApplyResult>, ConsensusError> {
         let local = self.0.state.borrow().clone();
-        if local.check_level(&proposal.command).is_ok() {
+        if is_admissible(&local, &proposal.command) {
             return Ok(None);
         }
         // The level may have risen a moment ago.
         let state = self.read(Consistency::Consistent).await?.state;
+        state.check_proposable(&proposal.command)?;
         let rejected = |rejection| Some(ApplyResult::rejected(state.mesh().index(), rejection));
         if !state.is_finalized_by(&proposal.command) {
             let rejection = state.check_level(&proposal.command).err();

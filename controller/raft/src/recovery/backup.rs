@@ -10,7 +10,6 @@ use bytes::Bytes;
 use futures_util::{Stream, stream};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use xds_api::node::RECOVERY_LEVEL;
 
 use crate::storage::issuance_archive::{BATCH_SIZE, scan_records};
 use crate::storage::state_machine::snapshot_header;
@@ -103,9 +102,6 @@ impl Backup {
     /// Returns the archived records that lead up to the state's without a gap. The state matters
     /// more than the archive, so an unreadable one is omitted.
     fn archive_range(&self) -> Range<u64> {
-        if self.state.mesh().level() < RECOVERY_LEVEL {
-            return 0..0;
-        }
         let live = self.state.issuance();
         let end = live
             .records_from(0)

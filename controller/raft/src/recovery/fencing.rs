@@ -154,7 +154,7 @@ impl Raft {
                 seconds = leaderless_for.as_secs(),
                 "there is no leader: too few controllers can reach each other. Writes and \
                  certificate issuance are unavailable. Start the other controllers. If a majority \
-                 have permanently lost their disks, see docs/guides/backup-and-restore.md"
+                 have permanently lost their disks, see docs/guides/disaster-recovery.md"
             );
         }
         let has_lost_contact = if core.engine.is_leader() {

@@ -82,7 +82,7 @@ pub(crate) fn encode_batch(proposals: &[Bytes]) -> ProposalBatch {
     ProposalBatch(out.freeze())
 }
 
-pub(super) fn decode_batch(batch: &ProposalBatch) -> Result<Vec<Proposal>, PayloadError> {
+pub(crate) fn decode_batch(batch: &ProposalBatch) -> Result<Vec<Proposal>, PayloadError> {
     let mut rest = batch.0.clone();
     let format = rest.try_get_u8().map_err(|_| PayloadError::Truncated)?;
     if format != FORMAT {

@@ -67,7 +67,7 @@ async fn leader_without_quorum_returns_an_actionable_error() {
     let read = raft.read(Consistency::Consistent).await;
     let message = read.unwrap_err().to_string();
     assert!(
-        message.contains("docs/guides/backup-and-restore.md"),
+        message.contains("docs/guides/disaster-recovery.md"),
         "{message}"
     );
     // There may be a new leader, which would not see leases renewed here.

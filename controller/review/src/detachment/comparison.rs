@@ -60,7 +60,7 @@ impl<'a> Comparison<'a> {
         let (before, after) = (self.before, self.after);
         let stands_in = |other: &ObjectKey| {
             let both = before.parsed(policy).zip(after.parsed(other));
-            both.is_some_and(|(policy, other)| is_copy(after, &policy, &other))
+            both.is_some_and(|(policy, other)| is_copy(&policy, &other))
         };
         let mut others = remaining.iter().filter(|it| it.kind() == policy.kind());
         !others.any(|it| !self.spend(PARSING_STEPS) || stands_in(it))

@@ -1,7 +1,5 @@
 //! Compares the requests that policies cover on one port. A route's policy covers only some.
 
-use xds_api::node::PROTECTION_LEVEL;
-
 use super::comparison::Comparison;
 use controller_model::kinds::route::http::{Match, PathMatchType};
 use controller_model::policies::policy_attachment::target_key;
@@ -43,7 +41,7 @@ impl Coverage {
         Self {
             policy: policy.key(),
             sets: sets.map(|(it, is)| (set(it), is)).collect(),
-            covers_overlaps: mesh.level() >= PROTECTION_LEVEL && !policy.is_exempt(),
+            covers_overlaps: !policy.is_exempt(),
         }
     }
 

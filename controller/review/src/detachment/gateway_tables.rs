@@ -5,7 +5,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use xds_api::gateway::{ANY_HOST, SHARDS, shard_of};
-use xds_api::node::PROTECTION_LEVEL;
 
 use controller_model::gateway::{
     GatewayPolicies, ResolvedGateway, ResolvedListener, Resolver, listener_policies, rule_policies,
@@ -38,8 +37,6 @@ pub(super) struct HostTable {
     /// The first that matches serves a request. Each follows the rank of its hostname, which is
     /// lower for a more specific one.
     pub(super) rules: Vec<(usize, Rc<TableRule>)>,
-    /// Whether the mesh is at the feature level from which only an exception avoids a policy.
-    covers_overlaps: bool,
 }
 
 impl HostTable {
@@ -55,14 +52,10 @@ impl HostTable {
         let (first_rank, first) = matching.next()?;
         let mut policies = [&self.policies[..], &first.policies[..]].concat();
         for (rank, other) in matching {
-            let applies = if self.covers_overlaps {
-                !first
-                    .requests
-                    .is_exception(&other.requests, first_rank < rank)
-            } else {
-                first.requests.is_conditional()
-            };
-            if applies && !other.backends.is_disjoint(&first.backends) {
+            let is_exception = first
+                .requests
+                .is_exception(&other.requests, first_rank < rank);
+            if !is_exception && !other.backends.is_disjoint(&first.backends) {
                 let shared = other.policies.iter().cloned();
                 policies.extend(shared.filter(|it| it.kind() != Kind::HttpPolicy));
             }
@@ -151,7 +144,6 @@ impl<'a> GatewayTables<'a> {
         Some(HostTable {
             policies: self.listener_policies(gateway, listener),
             rules,
-            covers_overlaps: mesh.level() >= PROTECTION_LEVEL,
         })
     }
 

@@ -145,18 +145,3 @@ fn tls_target_problem(mesh: &Mesh, policy: &Name) -> Option<String> {
         target.kind, policy.namespace, target.name
     ))
 }
-
-/// Returns the policies of routes whose unsupported rules get their backends back at the
-/// finalization of the upgrade.
-pub fn policies_of_refused_rules(mesh: &Mesh) -> Vec<(ObjectKey, String)> {
-    let describe = |policy: ObjectKey| {
-        let route = target_key(&policy.name, mesh.any_policy_target(&policy)?);
-        let is_refused = mesh.rules_of(&route).iter().any(|it| it.refused.is_some());
-        let text = format!(
-            "the backends of the unsupported rules of {route} will enforce it too; correct or remove those rules"
-        );
-        (is_refused && mesh.has_service_parent(&route)).then_some((policy, text))
-    };
-    let policies = mesh.protective_policies(|_| true).into_iter();
-    policies.filter_map(describe).collect()
-}

@@ -1,8 +1,6 @@
 //! Tests of which edits are reported, and for which policies.
 #![allow(clippy::unwrap_used)]
 
-use xds_api::node::LEVEL;
-
 use super::*;
 use controller_model::command::{DeleteObject, WriteObjects};
 use controller_model::testing::{TestLog, instance, puts};
@@ -66,7 +64,6 @@ pub(crate) fn write(mesh: &Mesh, yaml: &str) -> Mesh {
 /// Returns a mesh with the Service `web`, the workloads `blue` and `green`, and the Gateway `edge`.
 pub(crate) fn mesh(objects: &[&str]) -> Mesh {
     let mut log = TestLog::new();
-    log.set_level(LEVEL);
     for app in ["blue", "green"] {
         let registered = Instance {
             name: Name::new("shop", app),
@@ -447,7 +444,6 @@ fn a_slice_that_leads_a_gateway_to_the_pods_of_another_namespace_is_reported() {
         route("desk/site", foreign, &[TO_WEB]),
     ];
     let mut log = TestLog::new();
-    log.set_level(LEVEL);
     let mut observe = |pod: Instance| {
         let batch = Observe {
             namespaces: vec![pod.name.namespace.clone()],

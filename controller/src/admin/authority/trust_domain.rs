@@ -14,9 +14,8 @@ use crate::admin::Principal;
 use crate::fleet::{ClientsBackend, certificate_holders};
 use controller_core::consensus::{Consensus, accepted};
 use controller_core::identity::now;
-use controller_model::kinds::peering::PEERING_LEVEL;
+use controller_model::Command;
 use controller_model::security::trust_domain::SetTrustDomain;
-use controller_model::{Command, State};
 
 /// How long one call waits for ACKs, well within a client's timeout.
 const ACK_WAIT: Duration = Duration::from_secs(1);
@@ -43,7 +42,6 @@ impl TrustDomainHandler {
         let offline = certificate_holders(&state, proxies.iter(), i64::MAX, now());
         proxies.retain(|it| it.kind == NATIVE_AGENT && !it.controller.is_empty());
         if state.mesh().trust_domain() != name.as_str() {
-            check_levels(&state, &proxies)?;
             for root in state.mesh().roots() {
                 let permitted = check_trust_domain(&root.external_chain, name.as_str());
                 permitted.map_err(|error| Status::failed_precondition(error.to_string()))?;
@@ -85,26 +83,6 @@ impl TrustDomainHandler {
         let proposal = principal.proposal((String::new(), 0), command);
         accepted(self.consensus.propose(proposal).await?).map(drop)
     }
-}
-
-/// Fails unless all controllers and connected proxies know that a trust domain can have several
-/// names.
-fn check_levels(state: &State, proxies: &[api::Proxy]) -> Result<(), Status> {
-    if state.mesh().level() < PEERING_LEVEL {
-        return Err(Status::failed_precondition(format!(
-            "this needs feature level {PEERING_LEVEL}: {}",
-            state.upgrade_remedy()
-        )));
-    }
-    let older = proxies.iter().filter(|it| it.max_level < PEERING_LEVEL);
-    let older: Vec<&str> = older.map(|it| it.node.as_str()).take(MAX_LISTED).collect();
-    if older.is_empty() {
-        return Ok(());
-    }
-    Err(Status::failed_precondition(format!(
-        "proxies below feature level {PEERING_LEVEL} would reject the new certificates; upgrade {}, and any others that `maille proxies` lists",
-        older.join(", ")
-    )))
 }
 
 /// Counts the proxies whose certificate has another trust domain. A proxy reconnects as soon as it

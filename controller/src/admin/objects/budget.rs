@@ -4,7 +4,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::Status;
 use xds_api::{
     maille::v1 as api,
-    yaml::{Budget, MAX_INPUT_BYTES, MAX_MEMORY_BYTES},
+    text::MAX_INPUT_BYTES,
+    yaml::{Budget, MAX_MEMORY_BYTES},
 };
 
 use super::documents::{self, WritePlan};

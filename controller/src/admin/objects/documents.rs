@@ -9,7 +9,7 @@ use xds_api::generated::{
     google::{protobuf::Any, rpc},
     maille::v1 as api,
 };
-use xds_api::yaml::MAX_INPUT_BYTES;
+use xds_api::text::MAX_INPUT_BYTES;
 
 use crate::admin::{Principal, permissions};
 use controller_capabilities::unaccepted_bundle;

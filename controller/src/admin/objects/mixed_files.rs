@@ -5,9 +5,7 @@
 //! object that is applied alone is meant for the mesh, so it is never skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use serde_json::Value;
 use tonic::Status;
 
 use super::documents::{WritePlan, validation_status};
@@ -15,7 +13,6 @@ use super::ownership::foreign_objects;
 use crate::admin::{Principal, permissions};
 use controller_core::consensus::Consensus;
 use controller_core::identity::KeySealer;
-use controller_model::kinds::gateway::GATEWAY_LEVEL;
 use controller_model::manifest::ParsedObject;
 use controller_model::{AnyObject, Kind, ManagedBy, Mesh, ObjectKey, State};
 
@@ -33,16 +30,7 @@ impl WritePlan {
         if !self.concerns_gateways() {
             return Ok(());
         }
-        let mut state = consensus.read().await?;
-        if state.mesh().level() < GATEWAY_LEVEL {
-            let finalized = state.finalized();
-            if self.has_own_gateway(finalized.mesh()) {
-                state = Arc::new(finalized);
-            }
-        }
-        if state.mesh().level() < GATEWAY_LEVEL {
-            self.remove_gateway_parents();
-        }
+        let state = consensus.read().await?;
         if !self.is_mixed {
             return self.seal_keys(principal, &state, sealer).await;
         }
@@ -112,17 +100,9 @@ impl WritePlan {
         Ok(())
     }
 
-    /// Returns whether the plan has a Gateway of Maille's. Only that justifies finalizing an
-    /// upgrade, or failing if it cannot be finalized: 0.1.0 skipped the other objects too.
-    fn has_own_gateway(&self, mesh: &Mesh) -> bool {
-        let foreign = foreign_objects(self, mesh);
-        let mut keys = self.objects.iter().map(|parsed| &parsed.key);
-        keys.any(|key| key.kind() == Kind::Gateway && !foreign.contains(key))
-    }
-
     fn concerns_gateways(&self) -> bool {
         let is_affected = |parsed: &ParsedObject| {
-            parsed.gateway_link().is_some() || gateway_parents(&parsed.object).contains(&true)
+            parsed.gateway_link().is_some() || has_gateway_parent(&parsed.object)
         };
         !self.invalid.is_empty() || self.objects.iter().any(is_affected)
     }
@@ -178,32 +158,11 @@ impl WritePlan {
         self.objects.retain(|it| !reasons.contains_key(&it.key));
         self.write.puts.retain(|it| !reasons.contains_key(&it.key));
     }
-
-    /// Reduces each route that has both kinds of parents to its Services.
-    fn remove_gateway_parents(&mut self) {
-        for (parsed, put) in self.objects.iter_mut().zip(&mut self.write.puts) {
-            if let Some(object) = without_gateway_parents(&parsed.object) {
-                put.json = object.to_json();
-                parsed.object = object;
-                let message = format!("Gateway parents have no effect: {}", below_level());
-                let warning = parsed.problem("spec.parentRefs", message);
-                self.warnings.push(warning.to_string());
-            }
-        }
-    }
-}
-
-fn below_level() -> String {
-    format!(
-        "gateways need feature level {GATEWAY_LEVEL}; upgrade all controllers, run `maille upgrade finalize`, and apply it again"
-    )
 }
 
 async fn why_unwritable(key: &ObjectKey, principal: &Principal, state: &State) -> Option<String> {
     let [_, update] = permissions::put(key.kind());
-    if state.mesh().level() < GATEWAY_LEVEL {
-        Some(below_level())
-    } else if state.manager_of(key) == Some(ManagedBy::Kubernetes) {
+    if state.manager_of(key) == Some(ManagedBy::Kubernetes) {
         Some("it is managed by Kubernetes; change it with kubectl".to_owned())
     } else if matches!(key.kind(), Kind::Secret | Kind::ConfigMap)
         || principal.require_on_object(key, update).await.is_ok()
@@ -216,28 +175,11 @@ async fn why_unwritable(key: &ObjectKey, principal: &Principal, state: &State) -
     }
 }
 
-/// Returns for each parent of a route whether it is a Gateway or a ListenerSet.
-fn gateway_parents(object: &AnyObject) -> Vec<bool> {
-    let Some(route) = object.route() else {
-        return Vec::new();
-    };
-    let parents = route.parents().iter();
-    parents.map(|parent| parent.kind.has_listeners()).collect()
-}
-
-/// Returns `None` unless the object is a route with both kinds of parents.
-fn without_gateway_parents(object: &AnyObject) -> Option<AnyObject> {
-    let is_gateway = gateway_parents(object);
-    if !is_gateway.contains(&true) || !is_gateway.contains(&false) {
-        return None;
-    }
-    let mut json: Value = serde_json::from_str(&object.to_json()).ok()?;
-    let spec = json.get_mut("spec")?.as_object_mut()?;
-    if object.kind() != Kind::TlsRoute {
-        spec.remove("hostnames");
-    }
-    let mut is_gateway = is_gateway.into_iter();
-    let parents = spec.get_mut("parentRefs")?.as_array_mut()?;
-    parents.retain(|_| is_gateway.next() == Some(false));
-    AnyObject::from_json(object.kind(), &json.to_string()).ok()
+/// Returns whether the object is a route with a Gateway or a ListenerSet as a parent.
+fn has_gateway_parent(object: &AnyObject) -> bool {
+    let parents = object.route().map(|route| route.parents());
+    parents
+        .into_iter()
+        .flatten()
+        .any(|parent| parent.kind.has_listeners())
 }

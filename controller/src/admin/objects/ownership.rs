@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::documents::WritePlan;
 use controller_model::gateway::CONTROLLER_NAME;
-use controller_model::kinds::gateway::GATEWAY_LEVEL;
 use controller_model::manifest::GatewayLink;
 use controller_model::mesh::cluster_name;
 use controller_model::{Kind, Mesh, ObjectKey};
@@ -20,9 +19,6 @@ pub(in crate::admin) fn foreign_objects(plan: &WritePlan, mesh: &Mesh) -> BTreeS
     }
     for invalid in &plan.invalid {
         links.insert(invalid.key.clone(), invalid.link.clone());
-    }
-    if mesh.level() < GATEWAY_LEVEL {
-        return links.into_keys().collect();
     }
     let mut owners = Ownership {
         mesh,

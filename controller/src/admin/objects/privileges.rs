@@ -1,7 +1,6 @@
 //! The writes that affect other namespaces, and so need more than the permission on their objects.
 
 use tonic::{Code, Status};
-use xds_api::node::PROTECTION_LEVEL;
 use xds_api::runtime::address_guard::classify;
 
 use super::documents::WritePlan;
@@ -29,9 +28,7 @@ impl WritePlan {
             );
             explain(allowed, &reason)?;
         }
-        if (newer.is_some() || state.mesh().level() >= PROTECTION_LEVEL)
-            && let Some(reason) = self.find_host_local_address()
-        {
+        if let Some(reason) = self.find_host_local_address() {
             let allowed = principal.require(permissions::PUBLISH_HOST_LOCAL).await;
             explain(allowed, &reason)?;
         }

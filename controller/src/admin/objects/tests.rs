@@ -37,7 +37,11 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let consensus = FakeConsensus::new();
+        Self::at_level(xds_api::node::LEVEL)
+    }
+
+    fn at_level(level: u32) -> Self {
+        let consensus = FakeConsensus::at_level(level);
         let objects = MeshObjects::new(
             consensus.clone(),
             Arc::new(FakeReader(consensus.clone())),
@@ -214,7 +218,7 @@ async fn dry_run_reports_results_and_writes_nothing() {
         .unwrap();
     assert_eq!(outcomes(&response.results), ["Service/web Created"]);
     assert!(fixture.consensus.current().mesh().services().is_empty());
-    assert_eq!(response.index, 1);
+    assert_eq!(response.index, 2);
 }
 
 #[tokio::test]
@@ -432,17 +436,10 @@ spec: {parentRefs: [{kind: Service, name: web, sectionName: htp}]}
 
 #[tokio::test]
 async fn an_exported_secret_has_no_key_and_keeps_the_stored_one() {
-    use controller_model::command::SetLevel;
     use controller_model::testing::{puts, tls_secret};
 
     let fixture = Fixture::new();
-    let level = xds_api::node::LEVEL;
-    let secret = puts(&tls_secret("default", "tls"));
-    for command in [Command::SetLevel(SetLevel { level }), secret] {
-        let proposal = fixture.principal.proposal((String::new(), 0), command);
-        let applied = fixture.consensus.propose(proposal).await.unwrap();
-        applied.into_result().unwrap();
-    }
+    fixture.consensus.write(puts(&tls_secret("default", "tls")));
     let listed = fixture.get("secret", "tls").await.unwrap();
     assert!(!format!("{listed:?}").contains("placeholder"));
     let (exported, before) = (&listed.objects[0].json, fixture.consensus.current());

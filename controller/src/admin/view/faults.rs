@@ -3,7 +3,6 @@
 use rustls_pki_types::CertificateDer;
 use serde_json::Value;
 use xds_api::generated::maille::v1 as api;
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::object_view;
 use controller_capabilities::{Audience, unusable_authentication};
@@ -32,9 +31,8 @@ pub(in crate::admin) fn object_faults(
             {
                 continue;
             }
-            let is_finalized = mesh.level() >= PROTECTION_LEVEL;
             let conflict = mesh.conflicted_condition(&key);
-            let mut found = Vec::from_iter(conflict.map(|it| (is_finalized, it.message)));
+            let mut found = Vec::from_iter(conflict.map(|it| (true, it.message)));
             if let Some(view) = object_view(gateways, kind, name, stored) {
                 collect_faults(kind, &view.status, &mut found);
             }

@@ -14,8 +14,8 @@ use controller_core::config::Config;
 use controller_core::security::peer_ca;
 use controller_core::security::peer_ca::{AdminCertificateSpec, AdminGrant, Role};
 use controller_core::util::telemetry;
-use controller_core::util::telemetry::LogFormat;
 use controller_k8s as k8s;
+use maille_process::logging::LogFormat;
 
 pub(in crate::app) fn dispatch(command: Command) -> Result<(), AppError> {
     match command {

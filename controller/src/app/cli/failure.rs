@@ -10,6 +10,7 @@ use controller_core::config::ConfigError;
 use controller_core::identity::TrustBootstrapError;
 use controller_core::security::peer_ca::{InitError, SecretsError};
 use controller_core::util::supervise::CriticalTaskExit;
+use maille_process::logging::LogError;
 use xds_api::join_token::JoinTokenError;
 
 pub(in crate::app) type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -30,7 +31,7 @@ pub enum AppError {
     #[error("cannot write the man pages")]
     ManPages(#[source] io::Error),
     #[error("cannot set up logging")]
-    Log(#[from] controller_core::util::telemetry::LogError),
+    Log(#[from] LogError),
     #[error("cannot use the secrets")]
     Secrets(#[from] SecretsError),
     #[error("cannot fetch the secrets with the join token")]
@@ -121,7 +122,7 @@ impl AppError {
     /// Returns the exit code, as documented in `EXIT_CODES`.
     pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(match self {
-            Self::Log(controller_core::util::telemetry::LogError::Thread(_)) => 1,
+            Self::Log(LogError::Thread(_)) => 1,
             Self::Config(_)
             | Self::Log(_)
             | Self::TrustDomain { .. }

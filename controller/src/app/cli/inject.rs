@@ -21,7 +21,7 @@ pub(super) fn uninject() -> Result<(), AppError> {
 fn filter(
     transform: impl FnOnce(&str) -> Result<(String, Vec<InjectionReport>), InjectFileError>,
 ) -> Result<(), AppError> {
-    let text = xds_api::yaml::read(std::io::stdin()).map_err(|source| AppError::Read {
+    let text = xds_api::text::read_from(std::io::stdin()).map_err(|source| AppError::Read {
         path: "-".into(),
         remedy: "pass workload manifests as YAML or JSON on standard input",
         source,

@@ -148,7 +148,7 @@ fn join_token(file: Option<&Path>, directory: &DataDirectory) -> Result<Option<S
 }
 
 pub(super) fn read_token(path: &Path) -> Result<String, AppError> {
-    let text = std::fs::read_to_string(path).map_err(|source| AppError::Read {
+    let text = xds_api::text::read(path).map_err(|source| AppError::Read {
         path: path.to_owned(),
         remedy: match source.kind() {
             io::ErrorKind::PermissionDenied => {

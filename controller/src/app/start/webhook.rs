@@ -8,6 +8,7 @@ use std::sync::Arc;
 use tonic::service::Routes;
 
 use tokio::net::TcpListener;
+use xds_api::runtime::resolv_conf::name_servers;
 
 use super::components::AppContext;
 use crate::app::AppError;
@@ -51,15 +52,12 @@ pub(in crate::app) fn injector(config: &Config) -> Result<Option<Injector>, AppE
     injector.map(Some).map_err(AppError::Injection)
 }
 
-/// Returns the name servers of a `resolv.conf`, except loopback ones, which other pods cannot
-/// reach.
+/// Returns the name servers of a `resolv.conf`, except those that other pods cannot reach: on
+/// loopback, or behind one of this pod's interfaces.
 fn resolvers(text: &str) -> Vec<IpAddr> {
-    let addresses = text.lines().filter_map(|line| {
-        let address = line.trim().strip_prefix("nameserver")?;
-        address.trim().parse().ok()
-    });
-    addresses
-        .filter(|address: &IpAddr| !address.is_loopback())
+    name_servers(text)
+        .filter(|server| server.zone.is_none() && !server.address.is_loopback())
+        .map(|server| server.address)
         .collect()
 }
 
@@ -132,7 +130,7 @@ mod tests {
 
     #[test]
     fn loopback_name_servers_are_not_passed_to_other_pods() {
-        let text = "search svc.cluster.local\nnameserver 127.0.0.1\nnameserver 10.96.0.10\n nameserver\tfd00::a\noptions ndots:5\n";
+        let text = "search svc.cluster.local\nnameserver 127.0.0.1\nnameserver 10.96.0.10 # kube-dns\nnameserver fe80::1%eth0\n nameserver\tfd00::a\noptions ndots:5\n";
         let actual: Vec<String> = resolvers(text).iter().map(ToString::to_string).collect();
         assert_eq!(actual, ["10.96.0.10", "fd00::a"]);
     }

@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 
 use tracing::info;
 use xds_api::maille::v1::Proxy;
-use xds_api::node::{ENVOY_AGENT, REVIEW_LEVEL};
+use xds_api::node::ENVOY_AGENT;
 
 use crate::fleet::convergence;
 use controller_model::policies::handover::{Handover, Stage};
@@ -169,9 +169,7 @@ impl Progress {
                 "a policy handover is overdue"
             );
         }
-        if mesh.level() >= REVIEW_LEVEL {
-            next.delay = delay.unwrap_or_default();
-        }
+        next.delay = delay.unwrap_or_default();
         (next != *handover).then_some(next)
     }
 

@@ -192,7 +192,7 @@ fn locked_database_is_retried_and_then_rejected() {
     let path = dir.path().join("tables");
     drop(open(&path).unwrap());
     let holder = File::open(path.join(DATABASE_FILE)).unwrap();
-    rustix::fs::flock(&holder, FlockOperation::LockExclusive).unwrap();
+    holder.lock().unwrap();
     let error = open(&path).unwrap_err();
     assert!(matches!(error, StoreError::InUse { .. }), "{error}");
     drop(holder);

@@ -44,7 +44,11 @@ fn all_versions(
         let envoy = envoy.map(|name| (Dialect::Envoy, name));
         let names = native.chain(grpc).chain(envoy);
         for (dialect, name) in names.filter(|(dialect, _)| dialects.contains(dialect)) {
-            for (ahead, older) in [(false, None), (true, None), (true, Some(1))] {
+            for (ahead, older) in [
+                (false, None),
+                (true, None),
+                (true, Some(xds_api::node::LEVEL)),
+            ] {
                 let scope = Scope {
                     dialect,
                     in_rollout: ahead,
@@ -578,7 +582,6 @@ fn apply_step(log: &mut TestLog, step: &Step) {
 /// Returns the mesh after the steps.
 fn check(steps: &[Step], dialects: &[Dialect]) -> Result<Mesh, TestCaseError> {
     let mut log = sample();
-    log.set_level(xds_api::node::LEVEL);
     let cache = ResourceCache::new(&log.state);
     // Fill the cache before each step, so that any stale entry is detected.
     all_versions(&cache, &cache.published(), dialects);

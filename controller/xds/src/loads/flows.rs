@@ -1,5 +1,5 @@
-//! Converts load reports into traffic statistics, for clients that send nothing better: Envoy,
-//! proxyless gRPC, and sidecars of the first release.
+//! Converts load reports into traffic statistics, for clients that send nothing better: Envoy and
+//! proxyless gRPC.
 
 use xds_api::maille::v1::{Direction, Flow, TrafficStats};
 

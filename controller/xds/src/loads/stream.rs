@@ -14,7 +14,7 @@ use xds_api::node::NodeInfo;
 use super::flows::to_series;
 use super::report::{self, LoadReport};
 use super::service::LrsShared;
-use crate::scope::ClientIdentity;
+use crate::scope::{ClientIdentity, Dialect};
 use crate::server::auth::check_not_revoked;
 use crate::server::message_reader::MessageReader;
 use crate::server::reports::{ResponseSender, decode_report};
@@ -22,7 +22,7 @@ use crate::server::stream::CloseReason;
 use controller_core::security::tls::DrainHandle;
 use controller_core::traffic::{Reporter, workload_party};
 use controller_core::util::rate_limit::{Rate, TokenBucket};
-use controller_model::{FIRST_LEVEL, Mesh};
+use controller_model::Mesh;
 
 /// Reports allowed ahead of schedule: the initial one, and some queued before the connection.
 const REPORT_BURST: u32 = 8;
@@ -69,7 +69,7 @@ impl LrsStream {
         drain: DrainHandle,
     ) -> Result<Self, Status> {
         let started = Instant::now();
-        let reports_traffic = client.max_level.is_some_and(|level| level > FIRST_LEVEL);
+        let reports_traffic = client.dialect == Dialect::Native;
         let traffic = (!reports_traffic).then(|| shared.traffic.open(&client.workload));
         let traffic = traffic.transpose()?;
         let registered = shared

@@ -3,7 +3,7 @@
 
 use tonic::{Extensions, Status};
 use xds_api::envoy::config::core::v3::Node;
-use xds_api::node::{ENVOY_AGENT, GRPC_AGENTS, NATIVE_AGENT, NodeInfo};
+use xds_api::node::{ENVOY_AGENT, GRPC_AGENTS, NATIVE_AGENT, NodeInfo, check_proxy_level};
 use xds_api::spiffe::SpiffeId;
 use xds_api::workload_digest::WorkloadDigest;
 
@@ -12,7 +12,7 @@ use crate::translate::identity;
 use controller_capabilities::is_recent_envoy;
 use controller_core::security::pki::CertificateInfo;
 use controller_core::security::tls::Caller;
-use controller_model::{FIRST_LEVEL, LEVELS, Mesh, Name};
+use controller_model::{Mesh, Name};
 
 /// Returns the request's client certificate, which must have a SPIFFE ID. Call this before reading
 /// the body, because the first request may be megabytes long.
@@ -76,9 +76,14 @@ pub(crate) fn authorize(
         return denied(text);
     }
 
+    let max_level = (dialect == Dialect::Native)
+        .then(|| check_proxy_level(claim.level))
+        .transpose()
+        .map_err(|outdated| Status::failed_precondition(outdated.to_string()))?;
+
     let client = ClientIdentity {
         dialect,
-        max_level: (dialect == Dialect::Native).then(|| client_level(&claim)),
+        max_level,
         supports_access_log: dialect != Dialect::Envoy || is_recent_envoy(&claim.agent_version),
         workload,
         identity: spiffe_id.into_owned(),
@@ -96,12 +101,6 @@ fn instance_claim(leaf: &CertificateInfo, node: &Node) -> InstanceClaim {
     } else {
         InstanceClaim::Pod(leaf.unit.clone())
     }
-}
-
-/// Returns the feature level to serve a native client. A client below the lowest implemented level
-/// is served that level, and rejects what it does not know.
-fn client_level(claim: &NodeInfo) -> u32 {
-    claim.level.unwrap_or(FIRST_LEVEL).max(*LEVELS.start())
 }
 
 /// Fails if the client's certificate or identity has been revoked.

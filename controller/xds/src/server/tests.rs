@@ -111,22 +111,24 @@ async fn reconnecting_client_is_not_resent_resources() {
 }
 
 #[test]
-fn sidecar_without_a_feature_level_gets_the_first_level() {
+fn only_a_native_client_needs_a_served_feature_level() {
     let log = sample();
-    let check = |claim: NodeInfo, expected: Option<u32>| {
+    let check = |agent: &str, level, expected: Result<Option<u32>, Code>| {
+        let claim = NodeInfo {
+            agent: agent.into(),
+            level,
+            ..claim()
+        };
         let leaf = caller(Some(WEB), 4_000_000_000).leaf.unwrap();
-        let (_, identity) = authorize(log.state.mesh(), &leaf, Some(&claim.to_node())).unwrap();
-        assert_eq!(identity.max_level, expected);
+        let found = authorize(log.state.mesh(), &leaf, Some(&claim.to_node()));
+        let found = found.map(|(_, identity)| identity.max_level);
+        assert_eq!(found.map_err(|status| status.code()), expected);
     };
-    let claim = |agent: &str, level| NodeInfo {
-        agent: agent.into(),
-        level,
-        ..claim()
-    };
-    check(claim(NATIVE_AGENT, None), Some(1));
-    check(claim(NATIVE_AGENT, Some(7)), Some(7));
+    check(NATIVE_AGENT, None, Err(Code::FailedPrecondition));
+    check(NATIVE_AGENT, Some(4), Err(Code::FailedPrecondition));
+    check(NATIVE_AGENT, Some(7), Ok(Some(7)));
     // Envoy receives its own message types, and ignores unknown fields.
-    check(claim(ENVOY_AGENT, None), None);
+    check(ENVOY_AGENT, None, Ok(None));
 }
 
 #[test]

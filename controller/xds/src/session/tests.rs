@@ -14,6 +14,7 @@ use prost::Message;
 use xds_api::envoy::config::core::v3::Node;
 use xds_api::envoy::extensions::transport_sockets::tls::v3::{Secret, secret};
 use xds_api::google::rpc::Status;
+use xds_api::node::LEVEL;
 use xds_api::server::XdsVariant;
 
 use super::*;
@@ -22,8 +23,8 @@ use crate::translate::native::tests::sample;
 use controller_model::command::{MoveRollout, RolloutStep, StageObjects};
 use controller_model::rollout::bucket;
 use controller_model::testing::observe::{shop, user_settings};
-use controller_model::testing::{TestLog, puts};
-use controller_model::{Command, Health, Kind, Name};
+use controller_model::testing::{TestLog, puts, service};
+use controller_model::{Command, Kind, Name};
 
 struct Fixture {
     log: TestLog,
@@ -181,30 +182,29 @@ fn envoy_without_access_log_support_gets_no_access_log() {
 
 #[test]
 fn raised_feature_level_applies_only_to_clients_that_support_it() {
-    let check = |reads: Option<u32>, older: Option<u32>, expected: &[&str]| {
-        // Level 2 omits a pod that is not ready from the endpoints.
-        let mut observed = shop(1);
-        observed.pods[0].other_ports = Some(Health::Unhealthy as i32);
-        let mut log = TestLog::new();
-        log.run(Command::Observe(observed)).into_result().unwrap();
-        let identity = "spiffe://test.mesh/ns/shop/sa/desk";
-        let mut fixture = Fixture::with_dialect(Dialect::Native, log, "desk-1", identity);
+    let check = |max_level: Option<u32>, older: Option<u32>| {
+        let mut fixture = Fixture::new();
         let client = ClientIdentity {
-            max_level: reads,
+            max_level,
             ..fixture.session.client().clone()
         };
-        fixture.session = Session::new(client, &fixture.cache, fixture.cache.published());
+        fixture.session = Session::new(client.clone(), &fixture.cache, fixture.cache.published());
         fixture.subscribe_as_proxy(&["out/web.shop:80"]);
         fixture.drain();
         assert_eq!(fixture.session.older_level(), None);
-        fixture.log.set_level(2);
+        fixture.log.raise_level();
+        // Only a log entry advances the mesh index.
+        fixture.log.put(&service("new")).into_result().unwrap();
         fixture.publish();
-        assert_eq!(fixture.drain(), expected, "supported level: {reads:?}");
+        assert!(fixture.drain().is_empty(), "supported level: {max_level:?}");
         assert_eq!(fixture.session.older_level(), older);
+        let mesh = fixture.log.state.mesh();
+        let served = client.scope(mesh).mesh_at_level(mesh).level();
+        assert_eq!(served, older.unwrap_or(LEVEL + 1));
     };
-    check(None, None, &["EDS +shop/web:80"]);
-    check(Some(2), None, &["EDS +shop/web:80"]);
-    check(Some(1), Some(1), &[]);
+    check(None, None);
+    check(Some(LEVEL + 1), None);
+    check(Some(LEVEL), Some(LEVEL));
 }
 
 #[test]
@@ -431,11 +431,12 @@ fn inbound_policy_is_sent_only_to_its_workload() {
         "LDS -in/shop/web-1",
     );
     check("legacy", web, "in/shop/legacy", "LDS -in/shop/legacy");
+    // The identity is right, but no instance has registered.
     check(
         "legacy",
         "spiffe://test.mesh/ns/shop/sa/database",
         "in/shop/legacy",
-        "LDS +in/shop/legacy",
+        "LDS -in/shop/legacy",
     );
 }
 

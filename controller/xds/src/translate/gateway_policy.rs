@@ -2,9 +2,9 @@
 
 use xds_api::maille::v1;
 
-use super::authz::checks::{checks_at_level, gateway_checks};
+use super::authz::checks::gateway_checks;
 use super::authz::jwt::{deny_rules, verification};
-use super::authz::rules::{WorkloadRules, at_level};
+use super::authz::rules::WorkloadRules;
 use super::rate_limits::limits_message;
 use super::workload::gateway::ready_replicas;
 use controller_model::gateway::GatewayPolicies;
@@ -29,13 +29,6 @@ impl PolicySite<'_> {
             .jwt
             .map_or_else(Vec::new, |(name, spec)| deny_rules(name, spec));
         rules.extend(authorization.for_port(self.port));
-        let mut rules = at_level(rules, self.mesh);
-        let checks = gateway_checks(self.mesh, policies);
-        let auth_checks = checks_at_level(self.mesh, checks, &mut rules);
-        rules.extend(super::http_policy::unenforceable_rule(
-            self.mesh,
-            &policies.http,
-        ));
         let mut rate_limits = Vec::new();
         for &(name, spec) in &policies.rate_limits {
             rate_limits.push(v1::RateLimitPolicy {
@@ -53,9 +46,9 @@ impl PolicySite<'_> {
             audited_by: authorization.audited_by(Some(self.port)),
             jwt: policies
                 .jwt
-                .and_then(|(name, spec)| verification(self.mesh, name, spec)),
+                .map(|(name, spec)| verification(self.mesh, name, spec)),
             rate_limits,
-            auth_checks,
+            auth_checks: gateway_checks(self.mesh, policies),
         };
         (message != v1::GatewayPolicy::default()).then_some(message)
     }

@@ -4,15 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use xds_api::maille::v1::{self, http_policy::CertificateHeaders as Headers};
-use xds_api::node::PROTECTION_LEVEL;
 
 use crate::names::ServicePortRef;
+use controller_model::Name;
 use controller_model::kinds::http_policy::{
     CertificateHeaders, Compression, CompressionAlgorithm, CorsHeaders, ErrorPages, FixedResponse,
-    HTTP_POLICY_LEVEL,
 };
 use controller_model::kinds::{Duration, HttpPolicySpec};
-use controller_model::{Mesh, Name};
 
 const DEFAULT_ALGORITHMS: [CompressionAlgorithm; 3] = [
     CompressionAlgorithm::Zstd,
@@ -47,15 +45,12 @@ const DEFAULT_CONTENT_TYPES: [&str; 19] = [
 type Policies<'a> = [(&'a Name, &'a HttpPolicySpec)];
 
 /// Takes each field from the first policy that has it, and adds the cluster of the error pages to
-/// `clusters`. Returns `None` if there is no policy, or the proxy is too old for one.
+/// `clusters`. Returns `None` if there is no policy.
 pub(super) fn merge(
-    mesh: &Mesh,
     policies: &Policies<'_>,
     clusters: &mut BTreeSet<Arc<str>>,
 ) -> Option<v1::HttpPolicy> {
-    let (name, _) = policies
-        .first()
-        .filter(|_| mesh.level() >= HTTP_POLICY_LEVEL)?;
+    let (name, _) = policies.first()?;
     let specs = || policies.iter().map(|(_, spec)| *spec);
     let headers = match specs().find_map(|it| it.client_certificate_headers) {
         None => Headers::Unspecified,
@@ -65,11 +60,10 @@ pub(super) fn merge(
     };
     let rewrite = specs().find_map(|it| it.rewrite.clone());
     let pages = specs().find_map(|it| it.error_pages.as_ref());
-    let newer = || specs().filter(|_| mesh.level() >= PROTECTION_LEVEL);
     Some(v1::HttpPolicy {
-        is_ingress_nginx: newer().any(|it| it.compatibility.is_some()),
-        response: newer().find_map(|it| it.response.clone().map(fixed_response)),
-        cors: newer().find_map(|it| it.cors.as_ref().map(cors)),
+        is_ingress_nginx: specs().any(|it| it.compatibility.is_some()),
+        response: specs().find_map(|it| it.response.clone().map(fixed_response)),
+        cors: specs().find_map(|it| it.cors.as_ref().map(cors)),
         max_request_body_bytes: specs().find_map(|it| it.max_request_body_bytes),
         read_timeout_millis: specs().find_map(|it| it.read_timeout.map(Duration::as_millis)),
         send_timeout_millis: specs().find_map(|it| it.send_timeout.map(Duration::as_millis)),
@@ -88,22 +82,6 @@ pub(super) fn merge(
                 max_requests: spec.max_requests_per_client?,
             })
         }),
-    })
-}
-
-/// Returns a rule that denies all requests, for a proxy that would forward forged `ssl-client-*`
-/// headers to a backend that trusts them.
-pub(super) fn unenforceable_rule(
-    mesh: &Mesh,
-    policies: &Policies<'_>,
-) -> Option<v1::AuthorizationRule> {
-    let (name, _) = policies
-        .iter()
-        .find(|(_, it)| it.sends_certificate_headers())?;
-    (mesh.level() < HTTP_POLICY_LEVEL).then(|| v1::AuthorizationRule {
-        action: v1::authorization_rule::Action::Deny as i32,
-        policy: name.to_string(),
-        ..Default::default()
     })
 }
 

@@ -18,7 +18,6 @@ mod secret;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use egress::deny_for_older_proxy;
 pub use egress::policy as egress_policy;
 pub use host::DEFAULT_TTL_SECONDS;
 pub(crate) use pod::unverified_host;

@@ -2,16 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use xds_api::maille::v1::{self, authorization_rule::Action, rate_limit::Key};
-use xds_api::node::PROTECTION_LEVEL;
+use xds_api::maille::v1::{self, rate_limit::Key};
 
-use super::STABLE_POLICIES_LEVEL;
 use super::route::server_side::selection;
 use controller_model::kinds::RateLimitPolicySpec;
 use controller_model::kinds::policy_target::RoutedBackends;
-use controller_model::kinds::rate_limit_policy::{
-    KeyedLimit, RATE_LIMIT_LEVEL, RateLimitKey, RateLimitScope,
-};
+use controller_model::kinds::rate_limit_policy::{KeyedLimit, RateLimitKey, RateLimitScope};
 use controller_model::policies::policy_attachment::target_key;
 use controller_model::policies::server_policy::{ServerPolicy, ServerSpec};
 use controller_model::{Health, Mesh, MeshMode, Name};
@@ -20,12 +16,6 @@ use controller_model::{Health, Mesh, MeshMode, Name};
 #[derive(Debug)]
 pub(super) struct WorkloadLimits {
     policies: Vec<v1::RateLimitPolicy>,
-    /// See [`Mesh::rate_limits_fail_closed`].
-    fail_closed: bool,
-    /// Whether the mesh is at [`STABLE_POLICIES_LEVEL`].
-    pub(super) is_stable: bool,
-    /// Whether Envoy enforces the totals in a filter of their own.
-    pub(crate) has_total_stage: bool,
 }
 
 impl WorkloadLimits {
@@ -53,12 +43,7 @@ impl WorkloadLimits {
             })
             .collect();
         policies.sort_by_key(|policy| (policy.audit, policy.matches.is_empty()));
-        Self {
-            policies,
-            fail_closed: mesh.rate_limits_fail_closed(),
-            is_stable: mesh.level() >= STABLE_POLICIES_LEVEL,
-            has_total_stage: mesh.level() >= xds_api::node::PROTECTION_LEVEL,
-        }
+        Self { policies }
     }
 
     /// Returns every port that has a policy.
@@ -73,35 +58,9 @@ impl WorkloadLimits {
         policies.filter(move |policy| policy.all_ports || policy.ports.contains(&u32::from(port)))
     }
 
-    /// Returns whether a server that cannot limit rates must deny all requests to a port.
-    pub(super) fn must_deny(&self, port: u16) -> bool {
-        self.fail_closed && self.for_port(port).any(|policy| !policy.audit)
-    }
-
-    /// Adds the policies to a native sidecar's config, which must list all of [`Self::ports`]. A
-    /// sidecar that is too old for them gets nothing, or deny rules while they fail closed.
-    pub(super) fn add_to(mut self, inbound: &mut v1::Inbound, level: u32) {
-        if level < PROTECTION_LEVEL {
-            for policy in self.policies.iter_mut().filter(|policy| policy.all_ports) {
-                policy.all_ports = false;
-                policy.ports = inbound.ports.iter().map(|port| port.port).collect();
-            }
-        }
-        if level >= RATE_LIMIT_LEVEL {
-            inbound.rate_limits = self.policies;
-            return;
-        }
-        let policies = self.policies.iter();
-        for policy in policies.filter(|policy| self.fail_closed && !policy.audit) {
-            let ports = inbound.ports.iter_mut();
-            for port in ports.filter(|port| policy.ports.contains(&port.port)) {
-                port.rules.push(v1::AuthorizationRule {
-                    action: Action::Deny as i32,
-                    policy: policy.name.clone(),
-                    ..v1::AuthorizationRule::default()
-                });
-            }
-        }
+    /// Returns the policies for a native sidecar, whose config must list all of [`Self::ports`].
+    pub(super) fn into_policies(self) -> Vec<v1::RateLimitPolicy> {
+        self.policies
     }
 }
 

@@ -163,10 +163,10 @@ impl RouteCandidate<'_> {
         );
         let mut extensions = BTreeMap::new();
         if matches!(action, Action::Route(_)) {
-            let (dialect, level) = (actions.dialect, actions.mesh.level());
-            extensions.extend(retry::native_extension(dialect, level, &self.rule));
+            let dialect = actions.dialect;
+            extensions.extend(retry::native_extension(dialect, &self.rule));
             if let Some(config) = &self.rule.session_persistence {
-                extensions.extend(session::route_extension(dialect, level, &name, config));
+                extensions.extend(session::route_extension(dialect, &name, config));
             }
         }
         let route = Route {
@@ -198,7 +198,7 @@ fn candidates<'a>(mesh: &'a Mesh, routes: &[&'a ObjectKey]) -> Vec<RouteCandidat
         }
         Kind::GrpcRoute => {
             let entry = mesh.grpc_routes().get(&route.name);
-            entry.map(|entry| grpc_candidates(&route.name, &entry.object.spec, mesh.level()))
+            entry.map(|entry| grpc_candidates(&route.name, &entry.object.spec))
         }
         Kind::TcpRoute => {
             let entry = mesh.tcp_routes().get(&route.name);
@@ -225,15 +225,10 @@ fn http_candidates<'a>(route: &'a Name, spec: &'a HttpRouteSpec) -> Vec<RouteCan
     out
 }
 
-fn grpc_candidates<'a>(
-    route: &'a Name,
-    spec: &'a GrpcRouteSpec,
-    level: u32,
-) -> Vec<RouteCandidate<'a>> {
+fn grpc_candidates<'a>(route: &'a Name, spec: &'a GrpcRouteSpec) -> Vec<RouteCandidate<'a>> {
     let mut out = Vec::new();
     for (rule_number, rule) in spec.rules.iter().enumerate() {
-        let conditions = or_match_all(&rule.matches)
-            .map(|condition| grpc_match::without_leading_dot(condition, level));
+        let conditions = or_match_all(&rule.matches).map(grpc_match::without_leading_dot);
         out.extend(conditions.map(|condition| RouteCandidate {
             route,
             rule_number,

@@ -147,8 +147,8 @@ fn route_overrides_or_disables_the_per_try_timeout() {
 }
 
 #[test]
-fn backend_timeout_covers_the_body_from_level_4() {
-    let check = |rule: &str, level: u32, expected: (i64, bool)| {
+fn backend_timeout_covers_the_body() {
+    let check = |rule: &str, expected: (i64, bool)| {
         let mut log = capabilities::mesh();
         let spec = format!(
             "parentRefs: [{{kind: Service, name: web}}], rules: [{{{rule}, backendRefs: [{{name: web, port: 80}}]}}]"
@@ -156,8 +156,8 @@ fn backend_timeout_covers_the_body_from_level_4() {
         let route = capabilities::manifest(Kind::HttpRoute, ("shop", "web"), &spec);
         log.put(&route).into_result().unwrap();
         let [envoy, native] = [Dialect::Envoy, Dialect::Native].map(|dialect| {
-            let (mesh, name) = (log.state.mesh().at_level(level), "shop/web:80".into());
-            let found = translate(dialect, &mesh, TypeUrl::Route, &name, None).unwrap();
+            let name = "shop/web:80".into();
+            let found = translate(dialect, log.state.mesh(), TypeUrl::Route, &name, None).unwrap();
             let decoded = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
             decoded.virtual_hosts[0].routes[0].clone()
         });
@@ -174,18 +174,15 @@ fn backend_timeout_covers_the_body_from_level_4() {
             "{rule}"
         );
     };
-    check("timeouts: {backendRequest: 5s}", 3, (0, false));
-    check("timeouts: {backendRequest: 5s}", 4, (5, true));
-    check("timeouts: {backendRequest: 0s}", 4, (0, false));
+    check("timeouts: {backendRequest: 5s}", (5, true));
+    check("timeouts: {backendRequest: 0s}", (0, false));
     let retry = "retry: {attempts: 2, backoff: 100ms}";
     check(
         &format!("{retry}, timeouts: {{backendRequest: 5s}}"),
-        4,
         (17, true),
     );
     check(
         &format!("{retry}, timeouts: {{backendRequest: 5s, request: 9s}}"),
-        4,
         (9, true),
     );
 }
@@ -245,7 +242,7 @@ fn redirect_does_not_inherit_the_request_port() {
 }
 
 #[test]
-fn a_leading_dot_in_a_grpc_service_is_ignored_from_level_2() {
+fn a_leading_dot_in_a_grpc_service_is_ignored() {
     use xds_api::envoy::config::route::v3::route_match::PathSpecifier;
 
     let route = "apiVersion: gateway.networking.k8s.io/v1\nkind: GRPCRoute\nmetadata: {name: web, namespace: shop}\nspec: {parentRefs: [{kind: Service, name: web}], rules: [{matches: [{method: {service: .shop.Cart, method: Add}}]}]}\n";
@@ -253,18 +250,15 @@ fn a_leading_dot_in_a_grpc_service_is_ignored_from_level_2() {
     log.put(&format!("{SERVICES}---\n{route}"))
         .into_result()
         .unwrap();
-    for (level, expected) in [(1, "/.shop.Cart/Add"), (2, "/shop.Cart/Add")] {
-        log.set_level(level);
-        for dialect in Dialect::ALL {
-            let name = "shop/web:80".into();
-            let found = translate(dialect, log.state.mesh(), TypeUrl::Route, &name, None).unwrap();
-            let routes = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
-            let condition = routes.virtual_hosts[0].routes[0].r#match.clone().unwrap();
-            assert_eq!(
-                condition.path_specifier,
-                Some(PathSpecifier::Path(expected.to_owned()))
-            );
-        }
+    for dialect in Dialect::ALL {
+        let name = "shop/web:80".into();
+        let found = translate(dialect, log.state.mesh(), TypeUrl::Route, &name, None).unwrap();
+        let routes = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
+        let condition = routes.virtual_hosts[0].routes[0].r#match.clone().unwrap();
+        assert_eq!(
+            condition.path_specifier,
+            Some(PathSpecifier::Path("/shop.Cart/Add".to_owned()))
+        );
     }
 }
 

@@ -9,7 +9,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use xds_api::maille::v1::Protocol;
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::upstream::protocol::protocol;
 use controller_model::kinds::fields::metadata::selects;
@@ -140,8 +139,7 @@ pub fn mtls_at(mesh: &Mesh, workload: &Name, port: u16) -> Option<MtlsMode> {
 
 /// Returns the domain of the identities in `l5d-client-id`, if the workload's proxy sets it.
 pub(crate) fn linkerd_domain<'a>(mesh: &'a Mesh, workload: &Name) -> Option<&'a str> {
-    let domain = mesh.instance(workload)?.linkerd_domain.as_deref();
-    domain.filter(|_| mesh.level() >= PROTECTION_LEVEL)
+    mesh.instance(workload)?.linkerd_domain.as_deref()
 }
 
 /// Returns the inbound access log format from the workload's spec, else its pod, else the mesh

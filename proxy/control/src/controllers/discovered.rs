@@ -72,7 +72,7 @@ impl DiscoveredControllers {
     /// because that may take seconds.
     pub(super) fn update(self: &Arc<Self>, members: &[String], via: &HostPort) {
         let members: Vec<HostPort> = members.iter().filter_map(|it| it.parse().ok()).collect();
-        // Controllers in pods, and older versions, report no members.
+        // Controllers in pods report no members.
         if members.is_empty() {
             return;
         }

@@ -8,10 +8,11 @@ mod tls;
 use super::probe::HealthCheckError;
 use super::targets::ProbeTargets;
 use http::header::{ACCEPT, HOST, LOCATION, USER_AGENT};
-use http::{HeaderValue, Request, Response, StatusCode, Uri};
+use http::{HeaderValue, Request, Response, StatusCode};
 use proxy_core::config::{HostPort, HttpGetAction, ProbeScheme};
 use std::io;
 use tokio::net::TcpStream;
+use url::{Position, Url};
 
 const MAX_REDIRECTS: usize = 10;
 /// Applications recognize probes by the `kube-probe/` prefix.
@@ -107,45 +108,23 @@ impl ProbeUrl {
 
     /// Resolves `location`. Returns `None` if it is invalid or names another host.
     fn redirect_target(&self, location: &str) -> Option<Self> {
-        let location = location.split('#').next()?;
-        let absolute = match location.strip_prefix("//") {
-            Some(rest) => format!("{}://{rest}", self.scheme.name()),
-            None => location.to_owned(),
-        };
-        if !absolute.contains("://") {
-            let path = self.resolve(location);
-            return Some(Self {
-                path,
-                ..self.clone()
-            });
+        let base = format!("{}://{}{}", self.scheme.name(), self.authority(), self.path);
+        let base = Url::parse(&base).ok()?;
+        let target = base.join(location).ok()?;
+        if target.host() != base.host() {
+            return None;
         }
-        let uri: Uri = absolute.parse().ok()?;
-        let (scheme, port) = match uri.scheme_str()? {
-            "http" => (ProbeScheme::Http, 80),
-            "https" => (ProbeScheme::Https, 443),
+        let scheme = match target.scheme() {
+            "http" => ProbeScheme::Http,
+            "https" => ProbeScheme::Https,
             _ => return None,
         };
-        let host = uri.host()?.trim_start_matches('[').trim_end_matches(']');
-        let path = uri.path_and_query().map_or("/", |path| path.as_str());
-        (host == self.host).then(|| Self {
+        Some(Self {
             scheme,
-            host: host.to_owned(),
-            port: uri.port_u16().unwrap_or(port),
-            path: path.to_owned(),
+            host: self.host.clone(),
+            port: target.port_or_known_default()?,
+            path: target[Position::BeforePath..Position::AfterQuery].to_owned(),
         })
-    }
-
-    /// Resolves a relative reference against the current path.
-    fn resolve(&self, path: &str) -> String {
-        let base = self.path.split('?').next().unwrap_or("/");
-        match path.chars().next() {
-            Some('/') => path.to_owned(),
-            Some('?') | None => format!("{base}{path}"),
-            Some(_) => {
-                let directory = base.rfind('/').map_or("/", |last| &base[..=last]);
-                format!("{directory}{path}")
-            }
-        }
     }
 }
 

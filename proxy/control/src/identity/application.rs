@@ -171,11 +171,6 @@ fn to_status(error: &IssueError) -> Status {
         IssueError::Rpc { status, .. } if status.code() == Code::PermissionDenied => {
             Status::permission_denied(error.to_string())
         }
-        IssueError::Rpc { controller, status } if status.code() == Code::Unimplemented => {
-            Status::unavailable(format!(
-                "controller {controller} is too old for the Workload API; upgrade it"
-            ))
-        }
         _ => Status::unavailable(error.to_string()),
     }
 }

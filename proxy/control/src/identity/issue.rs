@@ -118,6 +118,12 @@ fn is_rejection(status: &Status) -> bool {
     codes.contains(&status.code())
 }
 
+/// A failed precondition, such as an unsupported feature level, says nothing about the token. It
+/// clears when an operator upgrades the mesh or rolls it back.
+fn is_token_rejection(status: &Status) -> bool {
+    is_rejection(status) && status.code() != Code::FailedPrecondition
+}
+
 /// The identity to request a certificate for.
 #[derive(Debug, Clone)]
 pub(super) struct RequestedId {
@@ -146,7 +152,7 @@ pub(super) async fn join(
     };
     let issued = certify(controller, tls, request, requested, key).await;
     issued.map_err(|error| match error {
-        IssueError::Rpc { controller, status } if is_rejection(&status) => {
+        IssueError::Rpc { controller, status } if is_token_rejection(&status) => {
             JoinFailure::TokenRejected {
                 controller,
                 token: token.id.clone(),

@@ -6,7 +6,6 @@ use super::key::PrivateKey;
 use crate::controllers::Controllers;
 use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::{self, PemObject};
 use std::error::Error;
 use std::io;
 use std::path::Path;
@@ -14,6 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tracing::warn;
+use xds_api::runtime::pem::{self, PemError};
 use zeroize::Zeroizing;
 
 /// A pod's identity, and the files that Kubernetes mounts to prove it.
@@ -35,7 +35,7 @@ pub enum MountError {
     #[error("{path} contains no token")]
     NoToken { path: PathBuf },
     #[error("{path} is not valid PEM")]
-    Pem { path: PathBuf, source: pem::Error },
+    Pem { path: PathBuf, source: PemError },
     #[error(
         "{path} contains no certificate; check the ConfigMap `maille-roots`, which the leader controller writes to each namespace"
     )]
@@ -65,7 +65,7 @@ impl PodIdentity {
     /// Reads the token and the roots. Both files can change at any time.
     fn read(&self) -> Result<(Zeroizing<String>, Vec<CertificateDer<'static>>), MountError> {
         let read = |path: &PathBuf| {
-            std::fs::read_to_string(path).map_err(|source| MountError::File {
+            xds_api::text::read(path).map_err(|source| MountError::File {
                 path: path.clone(),
                 source,
             })
@@ -75,17 +75,12 @@ impl PodIdentity {
             let path = self.token.clone();
             return Err(MountError::NoToken { path });
         }
-        let roots = CertificateDer::pem_slice_iter(read(&self.roots)?.as_bytes())
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(|source| MountError::Pem {
-                path: self.roots.clone(),
-                source,
-            })?;
-        if roots.is_empty() {
-            let path = self.roots.clone();
-            return Err(MountError::NoRoots { path });
+        let path = self.roots.clone();
+        match pem::parse_certificates(read(&path)?.as_bytes()) {
+            Ok(roots) => Ok((token, roots)),
+            Err(PemError::Missing(_)) => Err(MountError::NoRoots { path }),
+            Err(source) => Err(MountError::Pem { path, source }),
         }
-        Ok((token, roots))
     }
 
     /// Tries each controller once, and publishes the latest error to `last_error`. No error is

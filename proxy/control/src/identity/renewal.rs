@@ -13,7 +13,7 @@ use super::lockout::Lockout;
 use super::requested_id::{requested_id, validate_identity};
 use super::store::{IdentityStore, StoreError};
 use crate::controllers::Controllers;
-use proxy_core::telemetry::logging::describe;
+use maille_process::logging::error_chain;
 use proxy_core::util::supervise::Tasks;
 use proxy_rules::snapshot::{Roots, Snapshot};
 use rustls::pki_types::CertificateDer;
@@ -455,7 +455,8 @@ impl Renewer {
                         if error.is_rejection() {
                             rejection = Some(error.to_string());
                         }
-                        if is_expired && let Some(lockout) = Lockout::from_error(&describe(&error))
+                        if is_expired
+                            && let Some(lockout) = Lockout::from_error(&error_chain(&error))
                         {
                             // Without a certificate, there is no xDS stream that would report it.
                             self.identity.set_lockout(Some(lockout));

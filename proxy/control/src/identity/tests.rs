@@ -7,7 +7,7 @@ use crate::testing::{CallerIdentity, FakeController, TestCa, serve, stall_disk};
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use proxy_core::testing::eventually;
+use proxy_core::testing::{LogCapture, eventually};
 use proxy_core::util::supervise::{TaskExits, Tasks, tasks};
 use proxy_rules::snapshot::{Roots, Snapshot};
 use proxy_rules::testing::{TRUST_DOMAIN, spiffe};
@@ -18,11 +18,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::watch;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
+use tracing::Level;
 use xds_api::join_token::JoinToken;
 use xds_api::maille::v1::identity_server::{Identity as Service, IdentityServer};
 use xds_api::maille::v1::{
-    BundleRequest, BundleResponse, CertifyRequest, CertifyResponse, LapsedCertificate,
-    SecretsRequest, SecretsResponse,
+    BundleRequest, BundleResponse, CertifyApplicationRequest, CertifyRequest, CertifyResponse,
+    LapsedCertificate, SecretsRequest, SecretsResponse,
 };
 
 /// The controller's mesh index.
@@ -38,6 +39,8 @@ struct FakeIssuer {
     expired_renewals: AtomicUsize,
     /// The error that renewals return, if any.
     renewal_error: Mutex<Option<Status>>,
+    /// The error that all certificate requests return, if any.
+    refusal: Mutex<Option<Status>>,
     /// Whether the next join fails because of a leader election.
     in_election: AtomicBool,
     /// The number of joins rejected for a used token.
@@ -89,10 +92,18 @@ impl Service for FakeIssuer {
         Err(Status::permission_denied("not for sidecars"))
     }
 
+    async fn certify_application(
+        &self,
+        _request: Request<CertifyApplicationRequest>,
+    ) -> Result<Response<CertifyResponse>, Status> {
+        Err(Status::unimplemented("these tests have no Workload API"))
+    }
+
     async fn certify(
         &self,
         request: Request<CertifyRequest>,
     ) -> Result<Response<CertifyResponse>, Status> {
+        self.refusal.lock().clone().map_or(Ok(()), Err)?;
         let caller = request.extensions().get::<CallerIdentity>().cloned();
         let caller = caller.and_then(|caller| caller.0);
         let request = request.into_inner();
@@ -159,6 +170,7 @@ impl Fixture {
             issued: AtomicUsize::new(0),
             expired_renewals: AtomicUsize::new(0),
             renewal_error: Mutex::default(),
+            refusal: Mutex::default(),
             in_election: AtomicBool::new(false),
             reused_tokens: AtomicUsize::new(0),
             bundle_requests: AtomicUsize::new(0),
@@ -288,6 +300,32 @@ async fn used_token_stops_the_proxy_with_the_controllers_error() {
         failure.contains("rejected the join token `t1`: the token was used"),
         "{failure}"
     );
+}
+
+const OLD_LEVEL: &str = "the feature level is too old";
+
+#[tokio::test]
+async fn join_is_retried_after_a_failed_precondition() {
+    let log = LogCapture::new(Level::WARN);
+    let fixture = Fixture::new().await;
+    *fixture.issuer.refusal.lock() = Some(Status::failed_precondition(OLD_LEVEL));
+    let started = fixture.start(Some(fixture.token()));
+    let is_retried = || (log.text().matches(OLD_LEVEL).count() >= 2).then_some(());
+    eventually("two logged refusals", is_retried).await;
+    *fixture.issuer.refusal.lock() = None;
+    eventually("a certificate", || started.identity.current()).await;
+}
+
+#[tokio::test]
+async fn certificate_stays_in_use_after_a_failed_precondition() {
+    let log = LogCapture::new(Level::WARN);
+    let fixture = Fixture::new().await;
+    fixture.issuer.renew_in.store(0, Ordering::SeqCst);
+    *fixture.issuer.renewal_error.lock() = Some(Status::failed_precondition(OLD_LEVEL));
+    let started = fixture.start(Some(fixture.token()));
+    let is_logged = || log.text().contains(OLD_LEVEL).then_some(());
+    eventually("the logged refusal", is_logged).await;
+    assert!(started.identity.current().is_some());
 }
 
 /// A token source that returns a preset token or error.

@@ -1,9 +1,9 @@
 //! The agent's configuration: how an Envoy or a proxyless gRPC app gets its certificate and xDS.
 
 use super::WorkloadConfig;
-use super::fields::FieldReader;
 use super::workload::PORT;
 use aws_lc_rs::digest::{SHA256, digest};
+use maille_process::config::FieldReader;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
@@ -54,7 +54,7 @@ impl AgentConfig {
     }
 
     pub(super) fn read(
-        mut fields: FieldReader<'_>,
+        mut fields: FieldReader,
         data_directory: &Path,
         workload: Option<&WorkloadConfig>,
     ) -> Self {
@@ -108,7 +108,7 @@ fn abstract_name(data_directory: &Path, workload: Option<&WorkloadConfig>) -> Pa
 }
 
 /// Reports the errors of a socket path for an agent of this kind.
-fn validate_socket(fields: &FieldReader<'_>, socket: &Path, kind: AgentKind) {
+fn validate_socket(fields: &FieldReader, socket: &Path, kind: AgentKind) {
     let (shown, length) = (socket.display(), socket.as_os_str().len());
     if length > MAX_SOCKET_PATH {
         let text =

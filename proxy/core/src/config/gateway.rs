@@ -1,8 +1,8 @@
 //! The settings of `maille-proxy gateway`.
 
-use super::fields::FieldReader;
 use super::values::DnsSubdomain;
 use super::{ClientAddress, Config, InvalidConfig, ProxyConfig, Redirection, WorkloadConfig};
+use maille_process::config::FieldReader;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -40,7 +40,7 @@ pub enum KeyStorage {
 }
 
 impl GatewayConfig {
-    pub(super) fn read(mut fields: FieldReader<'_>) -> Option<Self> {
+    pub(super) fn read(mut fields: FieldReader) -> Option<Self> {
         fields.require("name");
         let name = fields.string("name");
         let listen: Vec<IpAddr> = fields.strings("listen").unwrap_or_default();
@@ -56,7 +56,7 @@ impl GatewayConfig {
     }
 
     /// Checks the workload's service account, and sets it if it is absent.
-    pub(super) fn apply_account(&self, fields: &FieldReader<'_>, workload: &mut WorkloadConfig) {
+    pub(super) fn apply_account(&self, fields: &FieldReader, workload: &mut WorkloadConfig) {
         let expected = service_account(self.name.as_str());
         match &workload.service_account {
             None => workload.service_account = expected.parse().ok(),
@@ -74,7 +74,7 @@ impl GatewayConfig {
 
 /// Reports the sidecar settings that a gateway does not support.
 pub(super) fn reject_sidecar_settings(
-    fields: &FieldReader<'_>,
+    fields: &FieldReader,
     multiple: bool,
     redirection: Redirection,
     client_address: &ClientAddress,

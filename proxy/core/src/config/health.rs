@@ -1,7 +1,7 @@
 //! Health check configuration for a port.
 
-use super::fields::FieldReader;
 use super::values::duration_text;
+use maille_process::config::FieldReader;
 use serde::Serialize;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -61,7 +61,7 @@ pub enum HealthProbe {
 }
 
 impl HealthCheck {
-    pub(super) fn read(mut fields: FieldReader<'_>) -> Self {
+    pub(super) fn read(mut fields: FieldReader) -> Self {
         let probe = HealthProbe::read(&mut fields);
         let interval = fields.duration("interval", INTERVAL);
         let interval = interval.unwrap_or(Duration::from_secs(5));
@@ -82,7 +82,7 @@ impl HealthCheck {
 
 impl HealthProbe {
     /// Reads the probe, defaulting to TCP. Parses every kind, so that all errors are reported.
-    fn read(fields: &mut FieldReader<'_>) -> Self {
+    fn read(fields: &mut FieldReader) -> Self {
         fields.at_most_one_of(&PROBE_KINDS);
         let http = fields.optional_mapping("http").map(read_http);
         let grpc = fields.optional_mapping("grpc").map(read_grpc);
@@ -92,7 +92,7 @@ impl HealthProbe {
     }
 }
 
-fn read_http(mut fields: FieldReader<'_>) -> HealthProbe {
+fn read_http(mut fields: FieldReader) -> HealthProbe {
     let path = fields.string("path").unwrap_or_else(|| "/".to_owned());
     if !path.starts_with('/') || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
         let text = format!("{path:?}: must start with / and be plain ASCII");
@@ -102,7 +102,7 @@ fn read_http(mut fields: FieldReader<'_>) -> HealthProbe {
     HealthProbe::Http { path }
 }
 
-fn read_grpc(mut fields: FieldReader<'_>) -> HealthProbe {
+fn read_grpc(mut fields: FieldReader) -> HealthProbe {
     let service = fields.string::<String>("service").unwrap_or_default();
     if service.len() > MAX_SERVICE_LEN || !service.bytes().all(|byte| byte.is_ascii_graphic()) {
         let text = format!("{service:?}: must be plain ASCII of at most {MAX_SERVICE_LEN} bytes");
@@ -112,14 +112,14 @@ fn read_grpc(mut fields: FieldReader<'_>) -> HealthProbe {
     HealthProbe::Grpc { service }
 }
 
-fn read_exec(mut fields: FieldReader<'_>) -> HealthProbe {
+fn read_exec(mut fields: FieldReader) -> HealthProbe {
     let command: Vec<String> = fields.strings("command").unwrap_or_default();
     validate_command(&fields, &command);
     fields.finish();
     HealthProbe::Exec { command }
 }
 
-fn validate_command(fields: &FieldReader<'_>, command: &[String]) {
+fn validate_command(fields: &FieldReader, command: &[String]) {
     let program = command.first().map_or("", String::as_str);
     let entries = command.len();
     if program.is_empty() {

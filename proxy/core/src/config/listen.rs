@@ -1,7 +1,7 @@
 //! The proxy's listen addresses. All are configurable, so that several sidecars can share a host.
 
-use super::fields::FieldReader;
 use super::values::ConfigAddress;
+use maille_process::config::FieldReader;
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -37,7 +37,7 @@ pub struct ListenConfig {
 }
 
 impl ListenConfig {
-    pub(super) fn read(mut fields: FieldReader<'_>, is_gateway: bool) -> Self {
+    pub(super) fn read(mut fields: FieldReader, is_gateway: bool) -> Self {
         let outbound = read_redirected(&mut fields, "outbound", ports::OUTBOUND, is_gateway);
         let mesh = read_binds(&mut fields, "mesh", unspecified(ports::MESH));
         let dns = read_redirected(&mut fields, "dns", ports::DNS, is_gateway);
@@ -59,7 +59,7 @@ impl ListenConfig {
         listen
     }
 
-    fn validate(&self, fields: &FieldReader<'_>) {
+    fn validate(&self, fields: &FieldReader) {
         if !self.admin.ip().is_loopback() {
             let text = format!("{}: must be a loopback address", self.admin);
             fields.error("admin", text);
@@ -89,7 +89,7 @@ impl ListenConfig {
 
 /// Reads a listener for the application's redirected traffic. A gateway has no application.
 fn read_redirected(
-    fields: &mut FieldReader<'_>,
+    fields: &mut FieldReader,
     name: &'static str,
     port: u16,
     is_gateway: bool,
@@ -104,7 +104,7 @@ fn read_redirected(
 }
 
 fn read_binds(
-    fields: &mut FieldReader<'_>,
+    fields: &mut FieldReader,
     name: &'static str,
     default: Vec<BindAddress>,
 ) -> Vec<BindAddress> {

@@ -1,7 +1,7 @@
 //! The `node` section, which the node daemon adds to the configuration of the proxies that it runs.
 
-use super::fields::FieldReader;
 use super::values;
+use maille_process::config::FieldReader;
 use serde::Serialize;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -18,7 +18,7 @@ pub struct NodeProxyConfig {
 }
 
 impl NodeProxyConfig {
-    pub(super) fn read(mut fields: FieldReader<'_>) -> Self {
+    pub(super) fn read(mut fields: FieldReader) -> Self {
         fields.require("drainTimeout");
         let addresses = fields.strings("addresses").unwrap_or_default();
         let drain_timeout = fields.duration("drainTimeout", Duration::ZERO..=Duration::MAX);

@@ -1,8 +1,8 @@
 //! Settings for a Kubernetes pod. Its token and initial trust roots are mounted files, and it needs
 //! no registration.
 
-use super::fields::FieldReader;
 use super::{HostPort, JoinTokenSource};
+use maille_process::config::FieldReader;
 use serde::Serialize;
 use std::path::PathBuf;
 
@@ -20,7 +20,7 @@ pub struct PodConfig {
 }
 
 impl PodConfig {
-    pub(super) fn read(fields: &mut FieldReader<'_>) -> Option<Self> {
+    pub(super) fn read(fields: &mut FieldReader) -> Option<Self> {
         let token = fields.string("serviceAccountTokenFile");
         let roots = fields.string("rootsFile");
         let text = match (token, roots) {
@@ -40,7 +40,7 @@ impl PodConfig {
     /// Checks that the configuration has the values that a join token would otherwise supply.
     pub(super) fn validate(
         &self,
-        fields: &FieldReader<'_>,
+        fields: &FieldReader,
         controllers: &[HostPort],
         join_token: Option<&JoinTokenSource>,
         has_trust_domain: bool,

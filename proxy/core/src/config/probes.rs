@@ -1,10 +1,10 @@
 //! Kubelet probes that the proxy runs for a pod's containers. Strict mTLS would reject the
 //! kubelet's own plaintext probes.
 
-use super::fields::FieldReader;
 use super::values::{DnsLabel, duration_text};
 use super::workload::PORT;
 use http::{HeaderName, HeaderValue};
+use maille_process::config::FieldReader;
 use serde::{Deserialize, Serialize, Serializer};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -118,7 +118,7 @@ impl fmt::Display for ProbeKind {
 }
 
 /// Reads `probes`.
-pub(super) fn read(fields: &mut FieldReader<'_>) -> Vec<ContainerProbe> {
+pub(super) fn read(fields: &mut FieldReader) -> Vec<ContainerProbe> {
     let entries = fields.mappings("probes").into_iter();
     let probes: Vec<_> = entries.filter_map(ContainerProbe::read).collect();
     fields.limit_entries("probes", probes.len(), MAX_PROBES);
@@ -134,7 +134,7 @@ pub(super) fn read(fields: &mut FieldReader<'_>) -> Vec<ContainerProbe> {
 }
 
 impl ContainerProbe {
-    fn read(mut fields: FieldReader<'_>) -> Option<Self> {
+    fn read(mut fields: FieldReader) -> Option<Self> {
         fields.require("container");
         fields.require("kind");
         let container = fields.string("container");
@@ -162,7 +162,7 @@ impl ProbeAction {
         }
     }
 
-    fn read(fields: &mut FieldReader<'_>) -> Option<Self> {
+    fn read(fields: &mut FieldReader) -> Option<Self> {
         fields.at_most_one_of(&ACTION_KINDS);
         if !ACTION_KINDS.iter().any(|kind| fields.has(kind)) {
             fields.error("http", "is missing; set one of http, grpc and tcp");
@@ -188,7 +188,7 @@ impl ProbeAction {
 }
 
 impl HttpGetAction {
-    fn read(mut fields: FieldReader<'_>) -> Option<Self> {
+    fn read(mut fields: FieldReader) -> Option<Self> {
         let port = read_port(&mut fields);
         let mut path: String = fields.string("path").unwrap_or_default();
         // Kubernetes accepts a path without a leading slash.
@@ -222,7 +222,7 @@ impl HttpGetAction {
     }
 }
 
-fn read_port(fields: &mut FieldReader<'_>) -> Option<u16> {
+fn read_port(fields: &mut FieldReader) -> Option<u16> {
     fields.require("port");
     fields.number("port", PORT)
 }

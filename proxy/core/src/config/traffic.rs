@@ -1,8 +1,8 @@
 //! Settings of the data path: HTTP and TCP limits, and how the application learns its client's
 //! address.
 
-use super::fields::FieldReader;
 use super::values::duration_text;
+use maille_process::config::FieldReader;
 use proxy_rules::filter::ForwardedFor;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -53,7 +53,7 @@ impl Default for HttpLimits {
 }
 
 impl HttpLimits {
-    pub(super) fn read(mut fields: FieldReader<'_>) -> Self {
+    pub(super) fn read(mut fields: FieldReader) -> Self {
         let default = Self::default();
         let mut number = |name, range, default| fields.number(name, range).unwrap_or(default);
         let limits = Self {
@@ -88,7 +88,7 @@ pub struct TcpLimits {
 }
 
 impl TcpLimits {
-    pub(super) fn read(mut fields: FieldReader<'_>) -> Self {
+    pub(super) fn read(mut fields: FieldReader) -> Self {
         let timeout = fields.duration("deadPeerTimeout", PEER_TIMEOUT);
         fields.finish();
         Self {
@@ -115,7 +115,7 @@ pub struct ClientAddress {
 }
 
 impl ClientAddress {
-    pub(super) fn read(mut fields: FieldReader<'_>) -> Self {
+    pub(super) fn read(mut fields: FieldReader) -> Self {
         let mut ports = |name| {
             let ports: Vec<PortNumber> = fields.strings_or_numbers(name).unwrap_or_default();
             ports.into_iter().map(|port| port.0.get()).collect()

@@ -1,6 +1,6 @@
 //! The host users whose connections belong to a workload, given by UID, UID range or name.
 
-use super::fields::FieldReader;
+use maille_process::config::FieldReader;
 use serde::{Serialize, Serializer};
 use std::ops::RangeInclusive;
 use std::str::FromStr;
@@ -20,7 +20,7 @@ pub struct UidSet(Vec<RangeInclusive<u32>>);
 struct UserEntry(RangeInclusive<u32>);
 
 impl UidSet {
-    pub(super) fn read(fields: &mut FieldReader<'_>) -> Self {
+    pub(super) fn read(fields: &mut FieldReader) -> Self {
         let users: Vec<UserEntry> = fields.strings_or_numbers("users").unwrap_or_default();
         fields.limit_entries("users", users.len(), MAX_ENTRIES);
         let mut ranges: Vec<_> = users.into_iter().map(|user| user.0).collect();

@@ -1,13 +1,10 @@
 //! Validated value types for the configuration.
 
-use serde::de::value::StrDeserializer;
-use serde::de::{self, DeserializeOwned};
 use serde::{Deserialize, Serialize, Serializer};
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
-use xds_api::duration::DurationError;
 
 /// An RFC 1123 label, as Kubernetes requires for namespaces and services.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -136,44 +133,6 @@ pub enum Redirection {
     Required,
 }
 
-/// The format of log lines.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum LogFormat {
-    /// Human-readable text.
-    #[default]
-    Text,
-    /// One JSON object per line.
-    Json,
-}
-
-/// An enum that is written as the serde name of a variant.
-pub(super) struct Keyword<T>(pub(super) T);
-
-impl<T: DeserializeOwned> FromStr for Keyword<T> {
-    type Err = KeywordError;
-
-    fn from_str(text: &str) -> Result<Self, KeywordError> {
-        T::deserialize(StrDeserializer::new(text)).map(Self)
-    }
-}
-
-/// An unknown keyword. The message lists the valid ones.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(super) struct KeywordError(String);
-
-impl de::Error for KeywordError {
-    fn custom<T: fmt::Display>(message: T) -> Self {
-        Self(message.to_string())
-    }
-
-    fn unknown_variant(_found: &str, expected: &'static [&'static str]) -> Self {
-        let (last, others) = expected.split_last().unwrap_or((&"", &[]));
-        Self(format!("must be {} or {last}", others.join(", ")))
-    }
-}
-
 /// An IP address with a port. The host `localhost` means 127.0.0.1.
 pub(super) struct ConfigAddress(pub(super) SocketAddr);
 
@@ -189,17 +148,6 @@ impl FromStr for ConfigAddress {
         address
             .map(Self)
             .ok_or("must be an IP address or localhost, with a port, such as 127.0.0.1:8080")
-    }
-}
-
-/// A duration such as `500ms`, `1.5s` or `1m30s`.
-pub(super) struct ConfigDuration(pub(super) Duration);
-
-impl FromStr for ConfigDuration {
-    type Err = DurationError;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        xds_api::duration::parse(text).map(Self)
     }
 }
 

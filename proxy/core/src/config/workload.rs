@@ -1,12 +1,12 @@
 //! The configuration of a workload and its ports.
 
 use super::JoinTokenSource;
-use super::fields::FieldReader;
 use super::health::HealthCheck;
 use super::users::UidSet;
 use super::values::{ConfigAddress, DnsLabel, DnsSubdomain, ProtocolSetting};
 use super::workload_api::WorkloadApiConfig;
 use super::workloads::WorkloadLayout;
+use maille_process::config::FieldReader;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{AddrParseError, IpAddr, SocketAddr};
@@ -79,10 +79,7 @@ impl FromStr for Addresses {
 }
 
 impl WorkloadConfig {
-    pub(super) fn read(
-        mut fields: FieldReader<'_>,
-        layout: WorkloadLayout,
-    ) -> Option<ParsedWorkload> {
+    pub(super) fn read(mut fields: FieldReader, layout: WorkloadLayout) -> Option<ParsedWorkload> {
         fields.require("namespace");
         fields.require("name");
         let has_addresses = fields.has("addresses");
@@ -154,7 +151,7 @@ impl WorkloadConfig {
     }
 }
 
-fn validate_ports(fields: &FieldReader<'_>, ports: &[PortConfig]) {
+fn validate_ports(fields: &FieldReader, ports: &[PortConfig]) {
     let mut numbers = BTreeSet::new();
     let mut names = BTreeSet::new();
     for port in ports {
@@ -168,7 +165,7 @@ fn validate_ports(fields: &FieldReader<'_>, ports: &[PortConfig]) {
 }
 
 impl PortConfig {
-    fn read(mut fields: FieldReader<'_>) -> Option<Self> {
+    fn read(mut fields: FieldReader) -> Option<Self> {
         fields.require("port");
         let name = fields.string::<String>("name").unwrap_or_default();
         let port = fields.number("port", PORT);

@@ -1,9 +1,9 @@
 //! The `workloadApi` section: the socket on which an application fetches its SPIFFE identity.
 
 use super::agent::MAX_SOCKET_PATH;
-use super::fields::FieldReader;
 use super::users::UidSet;
 use super::values;
+use maille_process::config::FieldReader;
 use serde::Serialize;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -34,7 +34,7 @@ pub struct WorkloadApiConfig {
 
 impl WorkloadApiConfig {
     /// Reads the section from its parent. `users` is the default for the field of that name.
-    pub(super) fn read(parent: &mut FieldReader<'_>, users: &UidSet) -> Option<Self> {
+    pub(super) fn read(parent: &mut FieldReader, users: &UidSet) -> Option<Self> {
         let mut fields = parent.optional_mapping("workloadApi")?;
         fields.require("socket");
         let socket: Option<PathBuf> = fields.string("socket");

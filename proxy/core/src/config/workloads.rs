@@ -1,11 +1,11 @@
 //! A parsed configuration file: either one workload, or several that share the host's sidecar.
 
-use super::errors::ConfigErrors;
-use super::fields::FieldReader;
+use super::errors::WORDING;
 use super::{
     AgentConfig, Config, HostPort, InvalidConfig, JoinTokenSource, PerWorkload, WorkloadConfig,
     render_yaml,
 };
+use maille_process::config::{self, FieldReader};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -39,7 +39,7 @@ pub enum ProxyConfig {
 impl ProxyConfig {
     /// Reads and validates a file.
     pub fn load(path: &Path) -> Result<Self, InvalidConfig> {
-        let text = xds_api::yaml::read_file(path).map_err(|error| {
+        let text = xds_api::text::read(path).map_err(|error| {
             InvalidConfig::single("", format!("cannot read {}: {error}", path.display()))
         })?;
         text.parse()
@@ -82,9 +82,7 @@ impl FromStr for ProxyConfig {
     fn from_str(text: &str) -> Result<Self, InvalidConfig> {
         let root = xds_api::yaml::parse_one(text)
             .map_err(|error| InvalidConfig::single("", format!("invalid YAML: {error}")))?;
-        let errors = ConfigErrors::default();
-        let config = super::read_config(FieldReader::root(root.to_json(), &errors));
-        errors.into_result(config)
+        config::read(root, WORDING, super::read_config).map_err(InvalidConfig::new)
     }
 }
 
@@ -145,7 +143,7 @@ impl<'a> ResolvedView<'a> {
 /// Validates the join settings for several workloads. Each needs its own token. The controllers
 /// must be configured, because those in a token would be lost with it.
 pub(super) fn validate_join(
-    fields: &FieldReader<'_>,
+    fields: &FieldReader,
     controllers: &[HostPort],
     join_token: Option<&JoinTokenSource>,
 ) {
@@ -161,7 +159,7 @@ pub(super) fn validate_join(
 }
 
 /// Reads `workloads` and checks them for conflicts.
-pub(super) fn read(fields: &mut FieldReader<'_>, data_directory: &Path) -> Vec<PerWorkload> {
+pub(super) fn read(fields: &mut FieldReader, data_directory: &Path) -> Vec<PerWorkload> {
     let is_present = fields.has("workloads");
     let entries = fields.mappings("workloads");
     if is_present && entries.is_empty() {

@@ -18,6 +18,7 @@ use std::time::{Duration, SystemTime};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
+use xds_api::runtime::resolv_conf::{NameServer, name_servers};
 
 /// Time before the next resolver is queried too. c-ares abandons a query after 2 s.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -140,28 +141,19 @@ async fn first_answer(
 }
 
 fn parse(text: &str, own_addresses: &[SocketAddr]) -> Vec<SocketAddr> {
-    let resolver = |line: &str| -> Option<SocketAddr> {
-        let mut fields = line.split_whitespace();
-        if fields.next()? != "nameserver" {
-            return None;
-        }
-        parse_nameserver(fields.next()?)
-    };
-    let resolvers = text.lines().filter_map(resolver);
+    let resolvers = name_servers(text).filter_map(socket_address);
     let others = resolvers.filter(|it| !own_addresses.contains(it));
     others.take(MAX_RESOLVERS).collect()
 }
 
-/// Parses a name server's address. A link-local one, as home routers announce, includes its
-/// interface: `fe80::1%eth0`.
-fn parse_nameserver(text: &str) -> Option<SocketAddr> {
-    let Some((ip, interface)) = text.split_once('%') else {
-        return Some(SocketAddr::new(text.parse().ok()?, 53));
+/// Returns a name server's socket address. A link-local one, as home routers announce, includes
+/// its interface.
+fn socket_address(server: NameServer<'_>) -> Option<SocketAddr> {
+    let (IpAddr::V6(ip), Some(zone)) = (server.address, server.zone) else {
+        return Some(SocketAddr::new(server.address, 53));
     };
-    let index = interface
-        .parse::<u32>()
-        .or_else(|_| interface_index(interface));
-    Some(SocketAddrV6::new(ip.parse().ok()?, 53, 0, index.ok()?).into())
+    let index = zone.parse::<u32>().or_else(|_| interface_index(zone));
+    Some(SocketAddrV6::new(ip, 53, 0, index.ok()?).into())
 }
 
 /// Returns the index of an interface. Any socket works for the lookup.

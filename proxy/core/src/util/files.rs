@@ -1,10 +1,10 @@
 //! Persistent files: written atomically, versioned and checksummed, in a private directory.
 
-use rustix::fs::{Mode, OFlags};
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use xds_api::runtime::atomic_file::{StagedFile, sync_parent};
 
 /// The header: magic, version and body length.
 const HEADER_LEN: usize = 8 + 4 + 8;
@@ -106,32 +106,12 @@ pub(crate) fn encode(format: FileFormat, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Writes a file atomically: a crash leaves either the old or the new contents.
+/// Writes a file atomically. During a takeover, two gateways may do so at once.
 pub fn write(path: &Path, format: FileFormat, body: &[u8]) -> Result<(), FileError> {
     let temp = path.with_extension("new");
-    let mut file = lock_temporary(&temp).map_err(io_error("create", &temp))?;
-    let emptied = file.set_len(0);
-    let written = emptied.and_then(|()| file.write_all(&encode(format, body)));
-    written.map_err(io_error("write", &temp))?;
-    file.sync_all().map_err(io_error("sync", &temp))?;
-    fs::rename(&temp, path).map_err(io_error("replace", path))?;
-    sync_directory(path)
-}
-
-/// Creates and locks a temporary file. During a takeover, two gateways share the directory.
-fn lock_temporary(path: &Path) -> io::Result<File> {
-    let mut options = File::options();
-    options.write(true).create(true).truncate(false).mode(0o600);
-    loop {
-        let file = options.open(path)?;
-        // A file system without locks must still be usable by one process.
-        let is_locked = file.lock().is_ok();
-        // The previous holder of the lock may have renamed the file.
-        let inode = file.metadata()?.ino();
-        if !is_locked || fs::metadata(path).is_ok_and(|current| current.ino() == inode) {
-            return Ok(file);
-        }
-    }
+    let staged = StagedFile::write(temp.clone(), 0o600, &encode(format, body));
+    let staged = staged.map_err(io_error("write", &temp))?;
+    staged.persist(path).map_err(io_error("replace", path))
 }
 
 /// Writes a file with mode 0600 in place, and syncs it.
@@ -156,11 +136,7 @@ pub fn remove(path: &Path) -> Result<(), FileError> {
 /// Syncs the parent directory of `path`, so that creations, renames and removals survive a power
 /// cut.
 pub fn sync_directory(path: &Path) -> Result<(), FileError> {
-    let directory = path.parent().unwrap_or(Path::new("/"));
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let opened = rustix::fs::open(directory, flags, Mode::empty());
-    let opened = opened.map_err(|error| io_error("open", directory)(error.into()))?;
-    rustix::fs::fsync(opened).map_err(|error| io_error("sync", directory)(error.into()))
+    sync_parent(path).map_err(io_error("sync the directory of", path))
 }
 
 /// Reads and verifies a file's body. Returns `None` if the file does not exist.

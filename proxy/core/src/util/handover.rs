@@ -18,7 +18,7 @@ mod successors;
 mod tests;
 
 pub use background::{Detached, StartupReport, detach};
-pub use predecessor::{Predecessor, TakeOver, TakeOverError};
+pub use predecessor::{Predecessor, TakeOverError};
 pub use sockets::PortScope;
 
 use crate::util::net;

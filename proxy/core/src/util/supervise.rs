@@ -4,15 +4,12 @@ mod readiness;
 
 pub use readiness::{Readiness, ReadinessGuard};
 
-use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
+use maille_process::tasks::{ExitCause, TaskError, TaskGroup, VitalFuture, until_stopped};
 use std::error::Error;
-use std::future::Future;
-use std::pin::Pin;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span, debug, error, error_span, warn};
 
 /// The grace period for tasks at shutdown. Their state is on disk or not worth waiting for.
@@ -25,50 +22,28 @@ pub struct VitalTaskExited {
     /// The task's name.
     pub task: &'static str,
     /// The task's error, if it returned one.
-    pub source: Option<Box<dyn Error + Send + Sync>>,
+    pub source: Option<TaskError>,
 }
-
-/// The type-erased future of a vital task.
-type VitalFuture = Pin<Box<dyn Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send>>;
 
 /// A task spawner. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Tasks {
-    vital: TaskTracker,
-    stopping: CancellationToken,
-    exits: mpsc::UnboundedSender<VitalTaskExited>,
+    vital: TaskGroup<VitalTaskExited>,
     /// The tracing span of the spawned tasks.
     span: Span,
 }
 
 /// A receiver for the unexpected exits of vital tasks.
-#[derive(Debug)]
-pub struct TaskExits {
-    exits: mpsc::UnboundedReceiver<VitalTaskExited>,
-}
+pub type TaskExits = maille_process::tasks::TaskExits<VitalTaskExited>;
 
 /// Creates the process's task spawner and the receiver for unexpected exits.
 pub fn tasks() -> (Tasks, TaskExits) {
-    // Bounded in practice: each vital task sends once, when it exits.
-    let (sender, exits) = mpsc::unbounded_channel();
+    let exits = TaskExits::default();
     let tasks = Tasks {
-        vital: TaskTracker::new(),
-        stopping: CancellationToken::new(),
-        exits: sender,
+        vital: exits.group(),
         span: Span::none(),
     };
-    (tasks, TaskExits { exits })
-}
-
-impl TaskExits {
-    /// Waits until a vital task exits unexpectedly.
-    pub async fn next(&mut self) -> VitalTaskExited {
-        match self.exits.recv().await {
-            Some(exit) => exit,
-            // Every `Tasks` was dropped, so no task is left that could exit.
-            None => std::future::pending().await,
-        }
-    }
+    (tasks, exits)
 }
 
 impl Tasks {
@@ -108,20 +83,17 @@ impl Tasks {
         self.spawn_boxed(task, Box::pin(future.err_into()));
     }
 
-    /// Takes a boxed future, so that the task code is monomorphized only once.
     fn spawn_boxed(&self, task: &'static str, future: VitalFuture) {
-        let guard = ExitGuard {
-            task,
-            source: None,
-            stopping: self.stopping.clone(),
-            exits: self.exits.clone(),
+        let report = move |cause| {
+            error!(task, "a vital task exited");
+            let source = match cause {
+                ExitCause::Returned(result) => result.err(),
+                ExitCause::Panicked | ExitCause::Dropped => None,
+            };
+            Some(VitalTaskExited { task, source })
         };
-        let guarded = async move {
-            // Capture the entire guard, so that it is dropped however the task exits.
-            let mut guard = guard;
-            guard.source = future.await.err();
-        };
-        self.vital.spawn(guarded.instrument(self.span.clone()));
+        self.vital
+            .spawn_vital(&Handle::current(), self.span.clone(), future, report);
         debug!(task, "started");
     }
 
@@ -138,49 +110,18 @@ impl Tasks {
 
     /// Returns the token that is cancelled at shutdown. Tasks watch it and return.
     pub fn stopping(&self) -> CancellationToken {
-        self.stopping.clone()
+        self.vital.stopping()
     }
 
     /// Signals shutdown and waits for the vital tasks, with a timeout.
     pub async fn stop(&self) {
-        self.stopping.cancel();
-        self.vital.close();
-        let result = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.vital.wait()).await;
-        if result.is_err() {
-            let tasks = self.vital.len();
+        let tasks = self.vital.stop(SHUTDOWN_TIMEOUT).await;
+        if tasks > 0 {
             warn!(
                 tasks,
                 "tasks did not stop in time; continuing shutdown without them"
             );
         }
-    }
-}
-
-/// Takes a boxed future, because an `async fn` would reserve space for it twice.
-async fn until_stopped(stopping: CancellationToken, future: BoxFuture<'static, ()>) {
-    tokio::select! {
-        () = stopping.cancelled() => {}
-        () = future => {}
-    }
-}
-
-/// Reports the exit of a vital task, whether it returns or panics.
-struct ExitGuard {
-    task: &'static str,
-    source: Option<Box<dyn Error + Send + Sync>>,
-    stopping: CancellationToken,
-    exits: mpsc::UnboundedSender<VitalTaskExited>,
-}
-
-impl Drop for ExitGuard {
-    fn drop(&mut self) {
-        if self.stopping.is_cancelled() {
-            return;
-        }
-        error!(task = self.task, "a vital task exited");
-        // The receiver is gone if the process is already exiting.
-        let (task, source) = (self.task, self.source.take());
-        self.exits.send(VitalTaskExited { task, source }).ok();
     }
 }
 
@@ -218,7 +159,7 @@ mod tests {
         let stopping = tasks.stopping();
         tasks.spawn_vital("admin", async move { stopping.cancelled().await });
         tasks.stop().await;
-        assert_eq!(tasks.vital.len(), 0);
+        assert_eq!(tasks.vital.running(), 0);
         drop(tasks);
         let silence = tokio::time::timeout(Duration::from_millis(1), exits.next());
         assert!(silence.await.is_err());

@@ -101,8 +101,7 @@ fn describe(
         let separator = if name == COOKIE { "; " } else { "," };
         headers.insert(name.to_string(), values.join(separator));
     }
-    let names_host = config.checks_all_readings && headers.contains_key(FORWARDED_HOST);
-    if request.routes.is_some() || names_host {
+    if request.routes.is_some() || headers.contains_key(FORWARDED_HOST) {
         headers.insert(FORWARDED_HOST.to_owned(), url.authority.to_owned());
     }
     // These are hop-by-hop, so the request no longer has them.
@@ -142,17 +141,12 @@ fn describe(
     }
 }
 
-/// Applies the authorizer's response. Unless `follows_envoy`, which needs feature level 4, all
-/// values of its `headers` replace the client's, and the host stays.
-pub(super) fn decide(
-    response: &Response<Bytes>,
-    follows_envoy: bool,
-    grant: &mut Grant,
-) -> Result<(), Rejection> {
+/// Applies the authorizer's response.
+pub(super) fn decide(response: &Response<Bytes>, grant: &mut Grant) -> Result<(), Rejection> {
     let message = decode(response)?;
     let is_allowed = message.status.is_none_or(|status| status.code == 0);
     match message.http_response {
-        Some(HttpResponse::OkResponse(ok)) if is_allowed => apply_changes(ok, follows_envoy, grant),
+        Some(HttpResponse::OkResponse(ok)) if is_allowed => apply_changes(ok, grant),
         None if is_allowed => Ok(()),
         Some(HttpResponse::DeniedResponse(denied)) => {
             let code = denied.status.and_then(|it| u16::try_from(it.code).ok());
@@ -191,21 +185,12 @@ fn decode(response: &Response<Bytes>) -> Result<CheckResponse, CheckError> {
 }
 
 /// Records the changes of an OK response, with the precedence that they have in Envoy.
-fn apply_changes(
-    ok: OkHttpResponse,
-    follows_envoy: bool,
-    grant: &mut Grant,
-) -> Result<(), Rejection> {
-    let mut replacing = HeaderMap::new();
+fn apply_changes(ok: OkHttpResponse, grant: &mut Grant) -> Result<(), Rejection> {
     for option in &ok.headers {
         let Some((name, value)) = header(option)? else {
             continue;
         };
-        if !follows_envoy {
-            if !is_reserved_header(name.as_str()) {
-                replacing.append(name, value);
-            }
-        } else if name == HOST {
+        if name == HOST {
             grant.host = Some(value);
         } else if name == CONTENT_TYPE || !is_reserved_header(name.as_str()) {
             // Envoy ignores `append_action` here, whose default would keep the client's value.
@@ -216,7 +201,6 @@ fn apply_changes(
             }
         }
     }
-    grant.request.extend(replacing);
     for name in &ok.headers_to_remove {
         grant.remove(name);
     }
@@ -309,13 +293,7 @@ mod tests {
             ..Default::default()
         };
         let mut grant = Grant::default();
-        apply_changes(ok.clone(), false, &mut grant).unwrap();
-        with_request("GET /|host: 0|a: 0|b: 0|c: 0", |it| {
-            grant.apply(it.head, it.body).unwrap();
-            assert_eq!(lines(&it.head.headers), "a=1 a=2 b=1 host=0");
-        });
-        let mut grant = Grant::default();
-        apply_changes(ok, true, &mut grant).unwrap();
+        apply_changes(ok, &mut grant).unwrap();
         let changes = with_request("GET /|host: 0|a: 0|b: 0|c: 0|content-type: 0", |it| {
             let changes = grant.apply(it.head, it.body).unwrap();
             assert_eq!(lines(&it.head.headers), "a=2 b=0,1 host=pinned");
@@ -332,7 +310,7 @@ mod tests {
             headers: vec![option(":path", "/other", None, 0)],
             ..Default::default()
         };
-        assert!(apply_changes(ok, true, &mut Grant::default()).is_err());
+        assert!(apply_changes(ok, &mut Grant::default()).is_err());
     }
 
     #[test]
@@ -349,7 +327,6 @@ mod tests {
             response_headers: HeaderList::All,
             sign_in_url: None,
             max_body_bytes: 9,
-            checks_all_readings: true,
             follows_gateway_api: false,
         };
         let text = "GET /|x-a: 1|x_a: 2|x_b: 3|x_rewrite_url: /a|x-envoy-auth-partial-body: true";
@@ -374,7 +351,7 @@ mod tests {
             if let Some(status) = call_status {
                 response = response.header("grpc-status", status);
             }
-            decide(&response.body(body).unwrap(), true, &mut Grant::default()).is_ok()
+            decide(&response.body(body).unwrap(), &mut Grant::default()).is_ok()
         };
         let message = |code| {
             frame(&CheckResponse {

@@ -4,6 +4,7 @@ use super::termination::ClientValidator;
 use http::header::LOCATION;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use parking_lot::Mutex;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use proxy_rules::edge::headers::{has_prefix, strip};
 use proxy_rules::policy::CertificateNames;
 use proxy_rules::snapshot::{CertificateHeaders, ClientValidation};
@@ -18,6 +19,8 @@ const VERIFY: HeaderName = HeaderName::from_static("ssl-client-verify");
 const SUBJECT: HeaderName = HeaderName::from_static("ssl-client-subject-dn");
 const ISSUER: HeaderName = HeaderName::from_static("ssl-client-issuer-dn");
 const CERTIFICATE: HeaderName = HeaderName::from_static("ssl-client-cert");
+/// The bytes that are percent-encoded in `CERTIFICATE`.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
 
 /// A certificate that a client has presented.
 #[derive(Debug)]
@@ -100,19 +103,8 @@ pub(super) fn set_certificate_headers(
     set(SUBJECT, &names.subject);
     set(ISSUER, &names.issuer);
     if parts == CertificateHeaders::Certificate {
-        let encode = || percent_encode(&pem::certificate(&certificate.leaf));
+        let encode =
+            || utf8_percent_encode(&pem::certificate(&certificate.leaf), ESCAPED).to_string();
         set(CERTIFICATE, certificate.escaped_pem.get_or_init(encode));
     }
-}
-
-fn percent_encode(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || byte == b'-' {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    encoded
 }

@@ -4,7 +4,7 @@ use super::{ConnectionAddrs, Inbound, InboundKind, mesh};
 use crate::connection_span::ConnectionKind;
 use crate::shared::ProcessContext;
 use futures_util::future::BoxFuture;
-use proxy_core::telemetry::logging::describe;
+use maille_process::logging::error_chain;
 use proxy_core::telemetry::metrics::Direction;
 use proxy_core::util::net;
 use proxy_wire::tls;
@@ -83,7 +83,7 @@ impl InboundDemux {
         let hello = match tls::read_client_hello(stream).await {
             Ok(hello) => hello,
             Err(error) => {
-                tracing::debug!(error = describe(&error), "rejected a peer connection");
+                tracing::debug!(error = error_chain(&error), "rejected a peer connection");
                 return self.process.metrics.handshake("server", "failed");
             }
         };

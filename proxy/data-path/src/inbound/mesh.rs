@@ -3,7 +3,7 @@
 use super::request::InboundCaller;
 use super::{ANOTHER_WORKLOAD, ConnectionAddrs, Inbound, WRONG_PORT, connection, interop};
 use http::{Request, Response};
-use proxy_core::telemetry::logging::describe;
+use maille_process::logging::error_chain;
 use proxy_core::telemetry::metrics::Direction;
 use proxy_core::util::memory;
 use proxy_rules::snapshot::Protocol;
@@ -13,9 +13,7 @@ use proxy_wire::http::{
 };
 use proxy_wire::tcp;
 use proxy_wire::tls;
-use proxy_wire::tls::{
-    AbortableSocket, AcceptedTls, Alpn, PendingHandshake, Revision, TlsContext, TlsError,
-};
+use proxy_wire::tls::{AbortableSocket, AcceptedTls, Alpn, PendingHandshake, TlsContext, TlsError};
 use proxy_wire::transport;
 use proxy_wire::transport::{RecvBody, Responder, ServerStream, Tunnel};
 use std::sync::Arc;
@@ -66,7 +64,7 @@ async fn serve_accepted(
     } = match accepted {
         Ok(accepted) => accepted,
         Err(error) => {
-            tracing::debug!(error = describe(&error), "rejected a peer connection");
+            tracing::debug!(error = error_chain(&error), "rejected a peer connection");
             return shared.metrics.handshake("server", "failed");
         }
     };
@@ -79,7 +77,7 @@ async fn serve_accepted(
             "full"
         },
     );
-    let (peer, revision) = ((peer, tls::valid_for(state)), Revision::negotiated(state));
+    let peer = (peer, tls::valid_for(state));
     let caller = InboundCaller::new(inbound, addrs, Some(peer));
     match (alpn, port) {
         (Alpn::Native, _) => {}
@@ -98,28 +96,28 @@ async fn serve_accepted(
             return shared.record_rejection(Direction::Inbound, "", "no_target_port");
         }
     }
-    let (client, work) = (transport::ClientKind::Proxy(revision), shared.drain.guard());
+    let work = shared.drain.guard();
     let (socket, session) = tls.get_mut();
     let path = transport::TcpPath::tune(socket, session);
     let serving = transport::serve(
         tls,
         path,
-        client,
+        transport::ClientKind::Proxy,
         shared.limits,
         work,
         caller.cert_expired(),
         // Boxed, because the set of streams would copy the large future several times.
-        |stream| Box::pin(serve_stream(&caller, revision, stream)),
+        |stream| Box::pin(serve_stream(&caller, stream)),
     );
     if let Err(error) = serving.await {
         tracing::debug!(%error, "peer connection closed");
     }
 }
 
-async fn serve_stream(caller: &Arc<InboundCaller>, revision: Revision, stream: ServerStream) {
+async fn serve_stream(caller: &Arc<InboundCaller>, stream: ServerStream) {
     let (mut parts, body) = stream.request.into_parts();
     let info = restore_request(&mut parts, stream.pings);
-    let (mut respond, recipient) = (stream.respond, Recipient::sidecar(revision, &parts));
+    let (mut respond, recipient) = (stream.respond, Recipient::sidecar(&parts));
     let Some(StreamInfo { port, kind }) = info else {
         return reject(respond, recipient, Failure::BadRequest).await;
     };

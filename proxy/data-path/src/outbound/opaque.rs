@@ -3,7 +3,7 @@
 use super::Outbound;
 use super::listeners::BoundListener;
 use crate::router::{ClientInfo, OpaqueError, UpstreamConnection};
-use proxy_core::telemetry::logging::describe;
+use maille_process::logging::error_chain;
 use proxy_core::telemetry::recorder::Recorder;
 use proxy_wire::http::{Failure, reject_connection};
 use proxy_wire::tcp::{FirstLine, Stream, relay};
@@ -85,7 +85,7 @@ impl Outbound {
     ) {
         let service = &*recorder.record.service;
         if self.should_log(service) {
-            let error = describe(error);
+            let error = error_chain(error);
             tracing::info!(service, "cannot connect to the service: {error}");
         }
         recorder.fail(Failure::Connect.name());

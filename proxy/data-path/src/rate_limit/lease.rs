@@ -88,7 +88,7 @@ impl PolicyLimiter {
             return;
         };
         for (state, limit) in self.state.lock().iter_mut().zip(0_u32..) {
-            state.is_counted = response.counts_tokens;
+            state.is_counted = true;
             if kind == ReportKind::Periodic && response.shares.len() == demands.len() {
                 let granted = demands.iter().zip(&response.shares);
                 let granted = granted.filter(|(it, share)| it.limit == limit && **share > 0.0);

@@ -158,7 +158,7 @@ impl EndpointClient {
         }
     }
 
-    /// Returns whether requests go to a native sidecar of this mesh, of any release.
+    /// Returns whether requests go to a native sidecar of this mesh.
     pub(super) fn is_native_sidecar(&self) -> bool {
         matches!(self.transport, EndpointTransport::Mesh { .. })
             && self.backend_tls().is_none()
@@ -167,7 +167,7 @@ impl EndpointClient {
 
     /// Returns whether the endpoint was last reached at a sidecar that reports its inbound traffic.
     pub(super) fn reports_traffic(&self) -> bool {
-        matches!(&self.transport, EndpointTransport::Mesh { peer, .. } if peer.is_current_sidecar())
+        matches!(&self.transport, EndpointTransport::Mesh { peer, .. } if peer.has_reached_sidecar())
             && self.is_native_sidecar()
     }
 

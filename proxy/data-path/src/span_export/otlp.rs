@@ -1,11 +1,10 @@
 //! The request and the response of an export, in OTLP/gRPC and in OTLP/HTTP with protobuf.
 
 use bytes::{BufMut, Bytes};
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, RETRY_AFTER, TE, USER_AGENT};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, TE, USER_AGENT};
 use http::{HeaderMap, Request, Response, StatusCode, Version};
 use http_body_util::BodyExt;
 use jiff::Timestamp;
-use jiff::fmt::rfc2822;
 use prost::Message;
 use proxy_core::telemetry::trace::{TRACEPARENT, string_attribute};
 use proxy_rules::snapshot::TracingConfig;
@@ -195,24 +194,12 @@ fn check_http_status(status: StatusCode, headers: &HeaderMap) -> Result<(), Expo
             Ok(())
         };
     }
-    let delay = text(RETRY_AFTER).and_then(|text| retry_delay(text, Timestamp::now()));
+    let delay = xds_api::retry_after::delay(headers, Timestamp::now());
     Err(ExportError::HttpStatus {
         status,
         reason: text(ERROR_HEADER).map_or_else(String::new, |name| format!(" ({name})")),
         retry_after: delay.unwrap_or_default(),
     })
-}
-
-/// Parses `Retry-After`, which has seconds or a date (RFC 9110, section 10.2.3).
-pub(super) fn retry_delay(text: &str, now: Timestamp) -> Option<Duration> {
-    let until_date = || {
-        let date = rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?;
-        date.duration_since(now).try_into().ok()
-    };
-    text.parse()
-        .ok()
-        .map(Duration::from_secs)
-        .or_else(until_date)
 }
 
 /// Fails if the response reports rejected spans. An unreadable response reports none.

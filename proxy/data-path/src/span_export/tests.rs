@@ -123,13 +123,3 @@ async fn an_unavailable_collector_gets_the_batch_again() {
         [first, second] = receiving => assert_eq!(first, second),
     }
 }
-
-#[test]
-fn retry_after_has_seconds_or_a_date() {
-    let now = "2026-01-05T08:00:00Z".parse().unwrap();
-    let seconds = |text| super::otlp::retry_delay(text, now).map(|it| it.as_secs());
-    assert_eq!(seconds("7"), Some(7));
-    assert_eq!(seconds("Mon, 05 Jan 2026 08:00:10 GMT"), Some(10));
-    assert_eq!(seconds("Mon, 05 Jan 2026 07:00:00 GMT"), None);
-    assert_eq!(seconds("soon"), None);
-}

@@ -96,8 +96,6 @@ pub struct ExternalAuth {
     pub sign_in_url: Option<String>,
     /// The size of the largest body that is sent. With 0, no body is sent.
     pub max_body_bytes: usize,
-    /// Whether the authorizer must allow every method, host and path that the application may read.
-    pub checks_all_readings: bool,
     /// Whether only status 200 allows a request, and only `Authorization` is sent unless listed.
     pub follows_gateway_api: bool,
 }

@@ -125,7 +125,7 @@ pub struct Cluster {
     #[serde(serialize_with = "readable")]
     pub connect_timeout: Duration,
     /// The timeout of an attempt after which no other endpoint would be tried. It equals
-    /// `connect_timeout` if the user has set that, and below feature level 5.
+    /// `connect_timeout` if the user has set that.
     #[serde(serialize_with = "readable")]
     pub last_connect_timeout: Duration,
     /// The load balancing algorithm.
@@ -191,7 +191,7 @@ pub struct MeshAddress {
 pub struct RemoteRoute {
     /// The lower bound on the cluster's connect timeout.
     pub connect_timeout: Duration,
-    /// Whether the Peering sets no connect timeout. False below feature level 5.
+    /// Whether the Peering sets no connect timeout.
     pub is_timeout_default: bool,
     /// The gateways to dial in place of the endpoint. Empty on a flat network.
     pub gateways: Vec<HostPort>,

@@ -140,8 +140,6 @@ pub struct ExternalCluster {
     pub target_port: u16,
     /// `None` if the proxy does not originate TLS.
     pub tls: Option<TlsOrigination>,
-    /// Whether only a host that the application has dialled may have a link-local address.
-    pub restricts_link_local: bool,
 }
 
 impl ExternalCluster {
@@ -150,7 +148,7 @@ impl ExternalCluster {
     /// Anyone may own a subdomain of a wildcard. A route may belong to another namespace, which
     /// must not get the credentials of this proxy's host.
     pub fn allows_link_local(&self, host: &str, is_dialled: bool) -> bool {
-        (is_dialled || !self.restricts_link_local) && self.hosts.exact().any(|it| **it == *host)
+        is_dialled && self.hosts.exact().any(|it| **it == *host)
     }
 }
 

@@ -50,7 +50,6 @@ fn external(proto: &v1::ExternalAuth) -> Result<Box<ExternalAuth>, ValidationErr
         response_headers: header_list(&proto.response_headers),
         sign_in_url: optional(&proto.sign_in_url),
         max_body_bytes: max_body_bytes.into(),
-        checks_all_readings: proto.checks_all_readings,
         follows_gateway_api: proto.follows_gateway_api,
     }))
 }

@@ -57,7 +57,6 @@ pub(super) fn cluster(
         hosts: hosts(&proto.hosts)?,
         target_port: port("target_port", proto.target_port)?,
         tls: proto.tls.as_ref().map(tls_origination),
-        restricts_link_local: proto.restricts_link_local,
     }))
 }
 

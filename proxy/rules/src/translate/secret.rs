@@ -7,14 +7,13 @@ use super::unsupported;
 use crate::snapshot::{DomainNames, PeeredDomain, Revocations, Roots};
 use bytes::Bytes;
 use prost::Name;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use xds_api::envoy::config::core::v3::TypedExtensionConfig;
 use xds_api::envoy::config::core::v3::data_source::Specifier;
 use xds_api::envoy::extensions::transport_sockets::tls::v3::{Secret, secret};
 use xds_api::maille::v1;
+use xds_api::runtime::pem::{PemError, parse_certificates};
 
 pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Roots, ValidationError> {
     let message: Secret = decode(body)?;
@@ -36,18 +35,15 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Roots, Validatio
     let Specifier::InlineBytes(pem) = required(field, source)? else {
         return invalid(field, "must have `inline_bytes`");
     };
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem)
-        .map(|certificate| certificate.map(|der| der.to_vec()))
-        .collect();
-    match certificates {
-        Ok(certificates) if !certificates.is_empty() => Ok(Roots {
+    match parse_certificates(&pem) {
+        Ok(certificates) => Ok(Roots {
             trust_domain: trust_domain.into(),
-            certificates,
+            certificates: certificates.iter().map(|der| der.to_vec()).collect(),
             revoked: Arc::new(revoked),
             peered,
             names,
         }),
-        Ok(_) => invalid(field, "contains no certificate"),
+        Err(PemError::Missing(_)) => invalid(field, "contains no certificate"),
         Err(error) => invalid(field, format!("is not valid PEM: {error}")),
     }
 }

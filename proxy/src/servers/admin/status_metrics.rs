@@ -28,6 +28,7 @@ const GAUGES: [Gauge; 4] = [
         "Time of the last contact with a controller that was not partitioned, in seconds since the Unix epoch; 0 if there was none since startup",
         |workload| workload.xds.last_response_at(),
     ),
+    // The alerts and the dashboard of 0.5.0 read this name. Remove it in 0.7.0.
     (
         "control_plane_heard_timestamp_seconds",
         "The older name of maille_control_plane_last_contact_timestamp_seconds",

@@ -6,8 +6,8 @@ use super::pages::{Admin, AdminScope, AdminWorkload, AdminWorkloads};
 use crate::xds::tests::Fixture;
 use ::http::Request;
 use http_body_util::BodyExt;
+use maille_process::logging;
 use proxy_control::health::ContainerProbes;
-use proxy_core::telemetry::logging;
 use proxy_core::telemetry::metrics::Metrics;
 use proxy_core::testing::apps::TEST_TIMEOUT;
 use proxy_core::util::drain::DrainRequest;
@@ -244,10 +244,11 @@ async fn metrics_report_control_plane_status_per_workload() {
         };
         assert_eq!(value("certificate_expiration_timestamp_seconds"), not_after);
         assert_eq!(value("control_plane_connected"), 1);
-        let last_contact = value("control_plane_heard_timestamp_seconds");
+        let last_contact = value("control_plane_last_contact_timestamp_seconds");
         assert!(
             last_contact > 0 && last_contact <= not_after,
             "{last_contact}"
         );
+        assert_eq!(value("control_plane_heard_timestamp_seconds"), last_contact);
     }
 }

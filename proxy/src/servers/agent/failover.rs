@@ -7,9 +7,9 @@ use ::http::request::Parts;
 use ::http::uri::{PathAndQuery, Scheme};
 use ::http::{Request, Response, Uri};
 use hyper::body::Incoming;
+use maille_process::logging::error_chain;
 use proxy_control::identity::Identity;
 use proxy_core::config::HostPort;
-use proxy_core::telemetry::logging::describe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -135,7 +135,10 @@ impl PendingCall {
         };
         let connection = self.upstream.connection(&credentials).await;
         let mut connection = connection.map_err(|error| {
-            Status::unavailable(format!("no controller is reachable: {}", describe(&error)))
+            Status::unavailable(format!(
+                "no controller is reachable: {}",
+                error_chain(&error)
+            ))
         })?;
         self.upstream.wait_registered().await;
         let request = self.build_request(&connection.controller);
@@ -149,7 +152,7 @@ impl PendingCall {
                     Some(status) => status,
                 },
                 Err(error) => {
-                    let message = format!("{}: {}", connection.close_reason(), describe(&error));
+                    let message = format!("{}: {}", connection.close_reason(), error_chain(&error));
                     Status::unavailable(message)
                 }
             },

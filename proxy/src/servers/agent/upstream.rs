@@ -6,13 +6,13 @@ use super::replay::ReplayBody;
 use crate::servers::executor::SupervisedExecutor;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use maille_process::logging::error_chain;
 use proxy_control::controllers::{
     Controllers, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, SocketError, dial, urgent,
 };
 use proxy_control::identity::Credentials;
 use proxy_control::registration::RegistrationState;
 use proxy_core::config::HostPort;
-use proxy_core::telemetry::logging::describe;
 use proxy_core::util::log_throttle::LogThrottle;
 use proxy_core::util::supervise::Tasks;
 use rustls::ClientConfig;
@@ -173,7 +173,7 @@ impl RelayUpstream {
             }
             Err(error) => {
                 let until = Instant::now() + state.backoff.next_delay();
-                state.retry_at = Some((until, describe(&error)));
+                state.retry_at = Some((until, error_chain(&error)));
                 Err(error)
             }
         }
@@ -216,7 +216,7 @@ impl RelayUpstream {
             {
                 Ok(connection) => return Ok(connection),
                 Err(error) => {
-                    let reason = describe(&error);
+                    let reason = error_chain(&error);
                     if self.failure_log.should_log(reason, Instant::now()) {
                         let error_report = &error as &dyn std::error::Error;
                         warn!(error = error_report, "cannot reach controller");

@@ -1,6 +1,6 @@
 //! Encodes heads and trailer sections, in the form in which they were received where possible.
 
-use super::framing::{Framing, content_length, is_bodiless, without_repeated_chunked};
+use super::framing::{Framing, content_length, is_bodiless};
 use super::head::{Head, parse_status_line};
 use super::verbatim::{NAME_SEPARATOR, Verbatim};
 use super::{SyntaxError, target};
@@ -76,8 +76,7 @@ pub fn encode_response(
         (None, Some(_), _) if version == Version::HTTP_10 => Framing::UntilClose,
         (None, Some(codings), _) => {
             let framing = Framing::from_response_codings(&codings);
-            // A sidecar of release 0.2.0 passes the repetition on.
-            headers.insert(TRANSFER_ENCODING, without_repeated_chunked(codings));
+            headers.insert(TRANSFER_ENCODING, codings);
             framing
         }
         // The client of a server that never uses chunks may not understand them.

@@ -2,10 +2,8 @@
 //! between sidecars, and plain HTTP/2 with all other peers.
 
 use super::failure::Failure;
-use super::large_heads::content_size;
 use super::upgrade::Upgrade;
 use crate::h1_syntax::Verbatim;
-use crate::tls::Revision;
 use crate::transport;
 use crate::transport::{ClientPings, ServerKind};
 use h2::ext::Protocol;
@@ -13,9 +11,6 @@ use http::header::{CONTENT_LENGTH, HOST, UPGRADE};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, request, response};
 use proxy_rules::filter::ClientIp;
-
-/// The number of fields in a request that a sidecar of the first release accepts.
-const ORIGINAL_MAX_FIELDS: usize = 512;
 
 /// The payload type of a `maille/1` stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,16 +41,16 @@ pub(super) fn prepare_request(
     port: Option<&HeaderValue>,
     upgrade: Option<&Upgrade>,
 ) -> Result<(), Failure> {
-    let is_current = server == ServerKind::Proxy(Revision::Current);
+    let is_sidecar = server == ServerKind::Proxy;
     let (headers, extensions) = (&mut request.headers, &mut request.extensions);
     transport::strip_mesh_headers(headers);
     if upgrade.is_some() {
-        hide_length(headers, is_current);
+        hide_length(headers, is_sidecar);
     }
-    if !add_verbatim(headers, extensions.remove(), is_current) {
+    if !add_verbatim(headers, extensions.remove(), is_sidecar) {
         return Err(Failure::BadRequest);
     }
-    if is_current && let Some(ClientIp(address)) = extensions.remove() {
+    if is_sidecar && let Some(ClientIp(address)) = extensions.remove() {
         headers
             .extend(HeaderValue::try_from(address.to_string()).map(|it| (transport::CLIENT, it)));
     }
@@ -77,30 +72,15 @@ pub(super) fn prepare_request(
     } else {
         host_to_authority(request);
     }
-    if server == ServerKind::Proxy(Revision::Original) {
-        let target = request
-            .uri
-            .path_and_query()
-            .map_or(0, |it| it.as_str().len());
-        if request.headers.len() > ORIGINAL_MAX_FIELDS || !fits_original(&request.headers, target) {
-            return Err(Failure::HeadersTooLarge);
-        }
-    }
     // `h2` accepts a target without an authority only from HTTP/1, whose `Host` stays a header.
     request.version = Version::HTTP_11;
     Ok(())
 }
 
-/// Checks the head against the limit of a first-release sidecar. Far beyond that limit, such a
-/// sidecar closes the connection that other requests share.
-fn fits_original(headers: &HeaderMap, target: usize) -> bool {
-    transport::fits_original_revision(content_size(headers) + target, headers.len())
-}
-
 /// Returns false if the body has a transfer coding that cannot be signalled to the recipient.
-fn add_verbatim(headers: &mut HeaderMap, verbatim: Option<Verbatim>, is_current: bool) -> bool {
+fn add_verbatim(headers: &mut HeaderMap, verbatim: Option<Verbatim>, is_sidecar: bool) -> bool {
     match verbatim {
-        Some(verbatim) if is_current => verbatim.insert_into(headers),
+        Some(verbatim) if is_sidecar => verbatim.insert_into(headers),
         Some(verbatim) => return !verbatim.has_transfer_coding(),
         None => {}
     }
@@ -108,8 +88,8 @@ fn add_verbatim(headers: &mut HeaderMap, verbatim: Option<Verbatim>, is_current:
 }
 
 /// Hides a `Content-Length` that does not describe the DATA frames of its stream.
-fn hide_length(headers: &mut HeaderMap, is_current: bool) {
-    let length = headers.remove(CONTENT_LENGTH).filter(|_| is_current);
+fn hide_length(headers: &mut HeaderMap, is_sidecar: bool) {
+    let length = headers.remove(CONTENT_LENGTH).filter(|_| is_sidecar);
     headers.extend(length.map(|length| (transport::LENGTH, length)));
 }
 
@@ -192,34 +172,33 @@ pub(super) fn restore_upgrade(request: &mut request::Parts) -> Option<()> {
 /// The properties of a stream's client that determine the format of its responses.
 #[derive(Debug, Clone, Copy)]
 pub struct Recipient {
-    /// `None` if it is not a sidecar.
-    revision: Option<Revision>,
+    is_sidecar: bool,
     /// Whether the stream is a CONNECT to HTTP/2, but a HEAD request to the application.
     is_head_upgrade: bool,
 }
 
 impl Recipient {
     pub(super) const APPLICATION: Self = Self {
-        revision: None,
+        is_sidecar: false,
         is_head_upgrade: false,
     };
 
     /// Describes the sidecar that sent `request`, after [`restore_request`].
-    pub fn sidecar(revision: Revision, request: &request::Parts) -> Self {
+    pub fn sidecar(request: &request::Parts) -> Self {
         Self {
-            revision: Some(revision),
+            is_sidecar: true,
             is_head_upgrade: request.method == Method::HEAD
                 && request.extensions.get::<Upgrade>().is_some(),
         }
     }
 
     pub(super) fn understands_verbatim(self) -> bool {
-        self.revision == Some(Revision::Current)
+        self.is_sidecar
     }
 
     /// Converts the head of an interim or a final response.
     pub(super) fn prepare(self, response: &mut response::Parts) -> Result<(), Failure> {
-        let (headers, is_current) = (&mut response.headers, self.understands_verbatim());
+        let headers = &mut response.headers;
         // An application must not forge its sidecar's headers.
         if transport::has_mesh_headers(headers) {
             headers.remove(transport::UPGRADE);
@@ -232,10 +211,9 @@ impl Recipient {
             headers.extend(accepted.map(|accepted| (transport::UPGRADE, accepted)));
         }
         if self.is_head_upgrade {
-            hide_length(headers, is_current);
+            hide_length(headers, self.is_sidecar);
         }
-        let is_too_large = self.revision == Some(Revision::Original) && !fits_original(headers, 0);
-        if is_too_large || !add_verbatim(headers, response.extensions.remove(), is_current) {
+        if !add_verbatim(headers, response.extensions.remove(), self.is_sidecar) {
             return Err(Failure::BadResponse);
         }
         response.version = Version::HTTP_2;
@@ -250,7 +228,7 @@ pub(super) fn restore_response(
     upgrade: Option<&Upgrade>,
 ) {
     let headers = &mut response.headers;
-    if server == ServerKind::Proxy(Revision::Current) {
+    if server == ServerKind::Proxy {
         if let Some(verbatim) = Verbatim::take_from(headers) {
             response.extensions.insert(verbatim);
         }
@@ -262,7 +240,7 @@ pub(super) fn restore_response(
         // From a sidecar, a 200 without this header comes from an application that has declined.
         // From any other server, it accepts the upgrade (RFC 8441 §5).
         let accepted = match server {
-            ServerKind::Proxy(_) => headers.remove(transport::UPGRADE),
+            ServerKind::Proxy => headers.remove(transport::UPGRADE),
             ServerKind::Other => Some(offered.clone()),
         };
         if let Some(accepted) = accepted {

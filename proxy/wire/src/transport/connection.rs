@@ -12,7 +12,6 @@ use super::receive::RecvBody;
 use super::{
     IDLE_TIMEOUT, MAX_APPLICATION_FRAME_SIZE, MAX_STREAMS, SMALL_FRAME_BUDGET, max_header_list_size,
 };
-use crate::tls::Revision;
 use bytes::Bytes;
 use h2::RecvStream;
 use h2::client::SendRequest;
@@ -34,7 +33,7 @@ const INITIAL_MAX_STREAMS: usize = 100;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServerKind {
     /// A sidecar.
-    Proxy(Revision),
+    Proxy,
     /// An application, or an Envoy.
     Other,
 }
@@ -123,7 +122,7 @@ impl Connection {
         let (io, flusher) = batch_writes(io, InputMeter::of_server());
         let mut builder = h2::client::Builder::new();
         match server {
-            ServerKind::Proxy(_) => builder.max_frame_size(TcpPath::frame_size(path)),
+            ServerKind::Proxy => builder.max_frame_size(TcpPath::frame_size(path)),
             ServerKind::Other => builder
                 .initial_max_send_streams(INITIAL_MAX_STREAMS)
                 .max_frame_size(MAX_APPLICATION_FRAME_SIZE),

@@ -6,12 +6,12 @@ use super::gateways;
 use super::peer::Listing;
 use super::pool::DialError;
 use crate::tls;
-use crate::tls::{AbortableSocket, Alpn, DenyList, Revision, TlsContext, TlsError};
+use crate::tls::{AbortableSocket, Alpn, DenyList, TlsContext, TlsError};
 use parking_lot::Mutex;
 use proxy_core::telemetry::metrics::Metrics;
 use proxy_core::util::net;
 use proxy_rules::snapshot::{MeshAddress, RemoteRoute};
-use rustls::{ClientConfig, CommonState};
+use rustls::ClientConfig;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -101,10 +101,10 @@ impl MtlsConnector {
         self.address
     }
 
-    /// Returns the kind of HTTP/2 server on a connection with this TLS state.
-    pub(crate) fn server(&self, state: &CommonState) -> ServerKind {
+    /// Returns the kind of HTTP/2 server that it connects to.
+    pub(crate) fn server(&self) -> ServerKind {
         match self.alpn {
-            Alpn::Native => ServerKind::Proxy(Revision::negotiated(state)),
+            Alpn::Native => ServerKind::Proxy,
             Alpn::Http2 | Alpn::Http1 | Alpn::Opaque => ServerKind::Other,
         }
     }

@@ -4,7 +4,6 @@ use super::batch::{BatchFlusher, BatchedIo};
 use super::connection::{Connection, ServerKind};
 use super::flow_control::WindowTuner;
 use super::liveness::{Liveness, LivenessAction, Silence, TICK};
-use crate::tls::Revision;
 use bytes::Bytes;
 use h2::{Ping, PingPong};
 use proxy_core::config::HttpLimits;
@@ -46,7 +45,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Driver<I> {
         limits: &HttpLimits,
         windows: WindowTuner,
     ) -> Self {
-        let forwards_pings = server == ServerKind::Proxy(Revision::Current);
+        let forwards_pings = server == ServerKind::Proxy;
         Self {
             pings: http2.ping_pong().filter(|_| forwards_pings),
             is_ping_outstanding: false,

@@ -6,7 +6,6 @@
 
 use super::frames::{FrameHeader, FrameScanner};
 use super::server::ClientKind;
-use crate::tls::Revision;
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -38,15 +37,14 @@ impl ClientPings {
         let last_write = Arc::new(Mutex::new(Instant::now()));
         let written = last_write.clone();
         let io = InspectWriter::new(io, move |_| {
-            if !matches!(client, ClientKind::Proxy(_)) {
+            if client != ClientKind::Proxy {
                 *written.lock() = Instant::now();
             }
         });
         let (count, mut scanner) = (self.0.clone(), FrameScanner::of_client());
         InspectReader::new(io, move |bytes| {
             let is_keepalive = || match client {
-                // A sidecar of the first release pings on its own behalf.
-                ClientKind::Proxy(revision) => revision == Revision::Current,
+                ClientKind::Proxy => true,
                 ClientKind::Workload | ClientKind::Unknown | ClientKind::Edge => {
                     let last_write = last_write.lock();
                     last_write.elapsed() >= QUIET_PERIOD

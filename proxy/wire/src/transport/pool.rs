@@ -6,7 +6,7 @@ use super::connector::{ConnectionLifetime, MtlsConnector};
 use super::external::{ExternalConnector, ExternalStream};
 use super::peer::{Peer, TcpPath};
 use super::placement::{StreamUse, place};
-use crate::tls::{Revision, TlsError};
+use crate::tls::TlsError;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use proxy_core::config::HttpLimits;
@@ -89,8 +89,8 @@ pub struct Http2Pool {
     /// Held while a connection is added to keep streams apart, and during the backoff. A stream
     /// without any connection does not wait for it. True if the last attempt failed.
     spread_lock: Arc<tokio::sync::Mutex<bool>>,
-    /// Whether the last connection attempt reached a sidecar with the current protocol revision.
-    is_current_sidecar: AtomicBool,
+    /// Whether the last connection attempt reached a sidecar.
+    has_reached_sidecar: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -152,13 +152,13 @@ impl Http2Pool {
             connections: Mutex::default(),
             connect_lock: Arc::default(),
             spread_lock: Arc::default(),
-            is_current_sidecar: AtomicBool::new(false),
+            has_reached_sidecar: AtomicBool::new(false),
         })
     }
 
-    /// Returns whether the last connection attempt reached a sidecar with the current revision.
-    pub fn is_current_sidecar(&self) -> bool {
-        self.is_current_sidecar.load(Relaxed)
+    /// Returns whether the last connection attempt reached a sidecar.
+    pub fn has_reached_sidecar(&self) -> bool {
+        self.has_reached_sidecar.load(Relaxed)
     }
 
     /// Returns the limits of its connections.
@@ -255,7 +255,7 @@ impl Http2Pool {
             let opened = pool.open(timeout, None).await;
             let error = opened.as_ref().err();
             if error.is_some() {
-                pool.is_current_sidecar.store(false, Relaxed);
+                pool.has_reached_sidecar.store(false, Relaxed);
             }
             *last_failure = error.map(|error| FailedDial {
                 at: Instant::now(),
@@ -337,9 +337,9 @@ impl Http2Pool {
             Connector::Custom(connector) => (connector.dial(timeout).await?, None),
             Connector::Mtls(mtls) => {
                 let (mut tls, lifetime) = mtls.dial(timeout).await?;
-                let server = mtls.server(tls.get_ref().1);
-                let is_current = server == ServerKind::Proxy(Revision::Current);
-                self.is_current_sidecar.store(is_current, Relaxed);
+                let server = mtls.server();
+                let is_sidecar = server == ServerKind::Proxy;
+                self.has_reached_sidecar.store(is_sidecar, Relaxed);
                 let (socket, session) = tls.get_mut();
                 let path = TcpPath::tune(socket, session);
                 let opened =

@@ -16,7 +16,6 @@ use super::{
     EDGE_SEND_BUFFER, EDGE_STREAMS, MAX_PEER_STREAMS, MAX_PENDING_RESETS, MAX_STREAMS,
     SMALL_FRAME_BUDGET, max_header_list_size,
 };
-use crate::tls::Revision;
 use bytes::Bytes;
 use closing::ClosingWatch;
 use futures_util::StreamExt;
@@ -60,7 +59,7 @@ pub struct Responder {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientKind {
     /// A sidecar.
-    Proxy(Revision),
+    Proxy,
     /// The local application, or a verified Envoy or gRPC application. Like a sidecar, it sends
     /// the requests of many callers, so a burst of resets is not an attack.
     Workload,
@@ -73,7 +72,7 @@ pub enum ClientKind {
 /// Returns the settings for a connection with this kind of client.
 fn builder(client: ClientKind, path: Option<TcpPath>, limits: &HttpLimits) -> h2::server::Builder {
     let mut builder = h2::server::Builder::new();
-    let is_sidecar = matches!(client, ClientKind::Proxy(_));
+    let is_sidecar = client == ClientKind::Proxy;
     builder
         .initial_window_size(Windows::INITIAL.stream)
         .initial_connection_window_size(Windows::INITIAL.connection)
@@ -81,7 +80,7 @@ fn builder(client: ClientKind, path: Option<TcpPath>, limits: &HttpLimits) -> h2
         .data_frame_budget(SMALL_FRAME_BUDGET)
         .enable_connect_protocol();
     match client {
-        ClientKind::Proxy(_) => builder
+        ClientKind::Proxy => builder
             .max_concurrent_streams(MAX_PEER_STREAMS)
             .max_frame_size(TcpPath::frame_size(path)),
         ClientKind::Workload => builder.max_concurrent_streams(limits.max_concurrent_streams),
@@ -94,7 +93,7 @@ fn builder(client: ClientKind, path: Option<TcpPath>, limits: &HttpLimits) -> h2
             .max_pending_accept_reset_streams(EDGE_STREAMS as usize)
             .max_send_buffer_size(EDGE_SEND_BUFFER),
     };
-    if matches!(client, ClientKind::Proxy(_) | ClientKind::Workload) {
+    if matches!(client, ClientKind::Proxy | ClientKind::Workload) {
         builder
             .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
             .max_local_error_reset_streams(None);
@@ -118,7 +117,7 @@ where
     H: Fn(ServerStream) -> F,
     F: Future<Output = ()>,
 {
-    let is_sidecar = matches!(client, ClientKind::Proxy(_));
+    let is_sidecar = client == ClientKind::Proxy;
     let (io, flusher) = batch_writes(io, InputMeter::of_client(is_sidecar));
     {
         let mut serving = pin!(serve_streams(

@@ -10,6 +10,7 @@ use crate::application::{MAX_MESSAGE, Protocol};
 use crate::stalls::LARGE;
 use crate::{KIB, MIB};
 
+const STREAMS: usize = 1_000;
 /// The first wave has the connections to itself, so its windows can grow before it stalls.
 const FIRST_WAVE: usize = 6;
 /// The share of large transfers in later waves. They take half of the CPU time.
@@ -19,15 +20,6 @@ const MAX_MESSAGES: usize = 2_000;
 /// With these two, a slow side pauses for at most two seconds in total.
 const MAX_STEPS: usize = 20;
 const MAX_PAUSE: Duration = Duration::from_millis(100);
-
-/// The bounds of a mix.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct MixLimits {
-    pub(crate) protocols: &'static [Protocol],
-    pub(crate) streams: usize,
-    pub(crate) max_stalled: usize,
-    pub(crate) min_message: usize,
-}
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct StreamPlan {
@@ -66,19 +58,17 @@ impl StreamPlan {
 }
 
 /// Returns three waves of streams: a few large ones, the majority, and a tenth that starts late.
-pub(super) fn generate(seed: u64, limits: MixLimits) -> [Vec<StreamPlan>; 3] {
+pub(super) fn generate(seed: u64) -> [Vec<StreamPlan>; 3] {
     let mut random = StdRng::seed_from_u64(seed);
     let mut generator = Generator {
         stall_probability: random.random_range(0.2..0.8),
-        favourite: limits.protocols[random.random_range(0..limits.protocols.len())],
+        favourite: Protocol::ALL[random.random_range(0..Protocol::ALL.len())],
         random,
-        limits,
-        stalled: 0,
     };
-    let late = limits.streams / 10;
+    let late = STREAMS / 10;
     let waves = [
         (FIRST_WAVE, 1.0),
-        (limits.streams - FIRST_WAVE - late, LARGE_PROBABILITY),
+        (STREAMS - FIRST_WAVE - late, LARGE_PROBABILITY),
         (late, LARGE_PROBABILITY),
     ];
     waves.map(|(count, large_probability)| {
@@ -90,21 +80,17 @@ pub(super) fn generate(seed: u64, limits: MixLimits) -> [Vec<StreamPlan>; 3] {
 
 struct Generator {
     random: StdRng,
-    limits: MixLimits,
     /// The protocol of over half of the streams, which thus fill their connections.
     favourite: Protocol,
     stall_probability: f64,
-    stalled: usize,
 }
 
 impl Generator {
     fn stream(&mut self, large_probability: f64) -> StreamPlan {
-        let index = self.random.random_range(0..2 * self.limits.protocols.len());
-        let protocol = *self.limits.protocols.get(index).unwrap_or(&self.favourite);
+        let index = self.random.random_range(0..2 * Protocol::ALL.len());
+        let protocol = *Protocol::ALL.get(index).unwrap_or(&self.favourite);
         let mut main = self.transfer(large_probability);
-        if self.stalled < self.limits.max_stalled && self.random.random_bool(self.stall_probability)
-        {
-            self.stalled += 1;
+        if self.random.random_bool(self.stall_probability) {
             let position = self.random.random_range(0..=main.size / 2);
             match self.random.random_range(0..5) {
                 0 => main.sender = Pace::StallAt(position),
@@ -141,7 +127,7 @@ impl Generator {
         let message_size = self.log_uniform(size.div_ceil(MAX_MESSAGES)..=size);
         TransferPlan {
             size,
-            message_size: message_size.clamp(self.limits.min_message, MAX_MESSAGE),
+            message_size: message_size.clamp(1, MAX_MESSAGE),
             sender: self.pace(),
             receiver: self.pace(),
         }

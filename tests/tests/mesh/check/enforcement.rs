@@ -4,10 +4,9 @@ use anyhow::ensure;
 use maille_tests::binaries::GrpcLibrary;
 use maille_tests::check::Checker;
 use maille_tests::cluster::Cluster;
-use maille_tests::fleet::Fleet;
 use maille_tests::grpc_apps::{self, GrpcCall, GrpcServer, call_until, target};
 use maille_tests::issuer::UNUSED_JWKS;
-use maille_tests::mesh::{NAMESPACE, object, service};
+use maille_tests::mesh::{NAMESPACE, object};
 use maille_tests::ports;
 use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use serde_json::json;
@@ -17,50 +16,6 @@ async fn warnings(cluster: &Cluster, command: &[&str], manifest: &str) -> anyhow
     let output = cluster.cli_with_file(command, manifest).await?;
     ensure!(output.code == Some(0), "{output:?}");
     Ok(output.stderr)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_old_sidecar_that_would_deny_traffic_is_named_at_every_step() -> anyhow::Result<()> {
-    let cluster = Cluster::bootstrap(3).await?;
-    cluster
-        .apply(&service("app", "app", "http").to_string())
-        .await?;
-    // One client at each controller, so that two are known only from peers.
-    let listener = "out/app.shop:80";
-    let fleet = Fleet::start_with_level(1, &cluster, NAMESPACE, 0..3, listener, "").await?;
-    let _other = Fleet::start_with_level(1, &cluster, "bank", [0], listener, "").await?;
-    let check = Checker::for_hosts(&cluster);
-    check.passes("proxies-enforce").await?;
-
-    let rules = json!({"action": "Deny", "rules": [{"to": [{"hosts": ["admin.test"]}]}]});
-    let policy = object("AuthorizationPolicy", "hosts", &rules);
-    let names = "(shop/fleet-0, shop/fleet-1, shop/fleet-2) cannot check this condition";
-    for command in [&["diff"][..], &["apply", "--dry-run"], &["apply"]] {
-        let text = warnings(&cluster, command, &policy).await?;
-        ensure!(text.contains(names), "{command:?}: {text}");
-    }
-    let get = [
-        "get",
-        "authorizationpolicy",
-        "hosts",
-        "-n",
-        NAMESPACE,
-        "-oyaml",
-    ];
-    let status = cluster.cli(&get).await?.stdout;
-    ensure!(
-        status.contains("ProxiesDenyTraffic") && status.contains("shop/fleet-2"),
-        "{status}"
-    );
-    let words = ["AuthorizationPolicy shop/hosts", names];
-    let report = check.fails("proxies-enforce", &words).await?;
-    ensure!(!report.passed, "{report:#?}");
-
-    drop(fleet);
-    check.passes("proxies-enforce").await?;
-    let status = cluster.cli(&get).await?.stdout;
-    ensure!(!status.contains("Enforced"), "{status}");
-    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,6 +29,7 @@ async fn a_proxyless_server_ignores_a_rate_limit_and_denies_for_a_jwt_policy() -
     let call = GrpcCall::xds(GrpcLibrary::Go, &client, &target("program"));
     call_until(&call, "succeeds", |counts| counts.ok == 1).await?;
     let check = Checker::for_hosts(&cluster);
+    check.passes("proxies-enforce").await?;
 
     let limit = json!({"targetRef": {"name": "program"}, "total": {"requests": 100_000}});
     let limit = object("RateLimitPolicy", "limit", &limit);
@@ -92,15 +48,23 @@ async fn a_proxyless_server_ignores_a_rate_limit_and_denies_for_a_jwt_policy() -
     let denied = "(shop/program) cannot verify tokens";
     let text = warnings(&cluster, &["apply"], &manifests).await?;
     ensure!(!text.contains(denied), "{text}");
-    let text = warnings(&cluster, &["apply"], &later("program")).await?;
-    ensure!(
-        text.contains("JWTPolicy shop/jwt") && text.contains(denied),
-        "{text}"
-    );
+    for command in [&["diff"][..], &["apply", "--dry-run"], &["apply"]] {
+        let text = warnings(&cluster, command, &later("program")).await?;
+        ensure!(
+            text.contains("JWTPolicy shop/jwt") && text.contains(denied),
+            "{command:?}: {text}"
+        );
+    }
     call_until(&call, "is denied", |counts| {
         counts.failed_with("PERMISSION_DENIED")
     })
     .await?;
+    let get = ["get", "jwtpolicy", "jwt", "-n", NAMESPACE, "-oyaml"];
+    let status = cluster.cli(&get).await?.stdout;
+    ensure!(
+        status.contains("ProxiesDenyTraffic") && status.contains("shop/program"),
+        "{status}"
+    );
     check.fails("proxies-enforce", &[denied]).await.map(drop)
 }
 

@@ -8,6 +8,7 @@ use maille_tests::fleet::Fleet;
 use maille_tests::mesh::{Mesh, NAMESPACE, object, service};
 use maille_tests::sidecar::SidecarKind;
 use serde_json::{Value, json};
+use xds_api::node::{LEVEL, OLDEST_SERVED_LEVEL};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unhealthy_services_and_outdated_or_absent_proxies_are_reported() -> anyhow::Result<()> {
@@ -25,10 +26,23 @@ async fn unhealthy_services_and_outdated_or_absent_proxies_are_reported() -> any
         .passes("services-healthy")
         .await?;
 
-    let _fleet =
-        Fleet::start_with_level(1, &mesh.cluster, NAMESPACE, [0], "out/one.shop:80", "").await?;
-    let words = ["shop/fleet-0", "at feature level 1"];
-    check.warns("proxies-read", &words).await?;
+    let start_at = async |level| {
+        Fleet::start_with_level(level, &mesh.cluster, NAMESPACE, [0], "out/one.shop:80", "").await
+    };
+    let refusal = start_at(OLDEST_SERVED_LEVEL - 1).await.err();
+    let refusal = format!("{:#}", refusal.context("an outdated proxy is served")?);
+    ensure!(refusal.contains("Upgrade it, restart its pod"), "{refusal}");
+    let words = ["shop/fleet", "is older than", "docs/guides/upgrade.md"];
+    check.fails("proxies-admitted", &words).await?;
+
+    let _fleet = start_at(OLDEST_SERVED_LEVEL).await?;
+    if LEVEL > OLDEST_SERVED_LEVEL {
+        let level = format!("at feature level {OLDEST_SERVED_LEVEL}");
+        let words = ["shop/fleet-0", &level];
+        check.warns("proxies-read", &words).await?;
+    } else {
+        check.passes("proxies-read").await?;
+    }
 
     // The application exits, and its sidecar's health check fails.
     let mut server = mesh

@@ -87,6 +87,7 @@ fn client(agent: &str, workload: &str) -> NodeInfo {
         workload: workload.to_owned(),
         service_account: CLIENTS.to_owned(),
         agent: agent.to_owned(),
+        level: Some(xds_api::node::LEVEL),
         ..NodeInfo::default()
     }
 }

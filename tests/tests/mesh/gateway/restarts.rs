@@ -86,7 +86,7 @@ async fn fail_to_find_the_predecessor(fixture: &Fixture) -> anyhow::Result<()> {
     let arguments = ["gateway", &config, "--take-over"];
     let output = process::run(&Binaries::get().proxy(), &arguments, TIMEOUT).await?;
     ensure!(
-        output.code == Some(1) && output.stderr.contains("--take-over=PID"),
+        output.code == Some(1) && output.stderr.contains("check that dataDir has not changed"),
         "{output:?}"
     );
     Ok(())

@@ -226,7 +226,7 @@ async fn check_tunnels(testbed: &Testbed) -> anyhow::Result<()> {
     ] {
         let name = format!("{requested}.maille");
         let tls = peer
-            .connect(testbed.db.port(dialled), &name, b"maille/1")
+            .connect(testbed.db.port(dialled), &name, b"maille/1.1")
             .await?;
         let (send, connection) = h2::client::handshake(tls).await?;
         tokio::spawn(connection);

@@ -7,7 +7,11 @@ use anyhow::ensure;
 use maille_tests::binaries::{Binaries, repository};
 use maille_tests::cluster::Cluster;
 use maille_tests::process::{self, ProcessOutput};
+use maille_tests::sidecar::{Sidecar, SidecarSpec};
 use serde_json::{Value, json};
+use xds_api::testing::saved_forms;
+
+use crate::controllers::members::wait_for_voter;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -194,5 +198,28 @@ async fn every_reader_accepts_a_file_from_powershell() -> anyhow::Result<()> {
         let is_shown = expected.iter().all(|text| output.stdout.contains(text));
         ensure!(is_shown, "{arguments:?}: {}", output.stdout);
     }
+    Ok(())
+}
+
+/// Saves a file again, as PowerShell's `>` does.
+fn save_as_utf16(path: &Path) -> anyhow::Result<()> {
+    let text = format!("{}\r\n", std::fs::read_to_string(path)?);
+    let [_, _, utf16, _] = saved_forms(&text);
+    Ok(std::fs::write(path, utf16)?)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sidecar_and_a_controller_join_with_tokens_from_powershell() -> anyhow::Result<()> {
+    let mut cluster = Cluster::bootstrap(1).await?;
+    let spec = SidecarSpec::client("shop", "web");
+    let mut sidecar = Sidecar::prepare(&cluster, spec, |_| ()).await?;
+    save_as_utf16(&sidecar.config_path().with_file_name("token"))?;
+    sidecar.restart().await?;
+    sidecar.ready().await?;
+
+    let index = cluster.join("c2").await?;
+    save_as_utf16(&cluster.path().join("c2.token"))?;
+    cluster.start(index)?;
+    wait_for_voter(&cluster, "c2").await?;
     Ok(())
 }

@@ -8,7 +8,7 @@ use futures_util::future::try_join_all;
 use maille_tests::cluster::Cluster;
 use maille_tests::mesh::{Mesh, NAMESPACE, object, send_line, service};
 use maille_tests::sidecar::{SidecarKind, SidecarSpec};
-use maille_tests::{identity, ports, wait};
+use maille_tests::{ports, wait};
 use serde_json::json;
 
 use super::{Site, TIMEOUT, await_status, stop};
@@ -145,9 +145,6 @@ async fn a_change_waits_for_a_proxy_that_is_offline() -> anyhow::Result<()> {
     ensure!(site.json("ca roots").await?["trustDomain"] == DEFAULT);
 
     site.run("ca change-trust-domain west.test --force").await?;
-    // Like an older proxy, this client states no feature level.
-    let older = identity::obtain(&site.mesh.cluster, NAMESPACE, "older").await;
-    ensure!(older.is_err_and(|error| format!("{error:#}").contains("upgrade this proxy")));
     site.server().restart().await?;
     site.await_text("proxies -o json", "west.test/ns/shop/sa/web")
         .await?;

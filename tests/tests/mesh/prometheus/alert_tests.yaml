@@ -289,7 +289,7 @@ tests:
   - name: a sidecar receives its last message after 2 minutes
     interval: 1m
     input_series:
-      - {series: 'maille_control_plane_heard_timestamp_seconds{pod="web"}', values: '0 60 120x7'}
+      - {series: 'maille_control_plane_last_contact_timestamp_seconds{pod="web"}', values: '0 60 120x7'}
     promql_expr_test:
       - {expr: 'ALERTS{alertname="MailleProxyConfigStale"}', eval_time: 7m, exp_samples: []}
       - expr: ALERTS{alertname="MailleProxyConfigStale"}

@@ -21,7 +21,9 @@ const WORKERS: usize = 8;
 
 /// Sends one request over `maille/1` with the identity of `caller`.
 async fn call(mesh_port: SocketAddr, caller: &TestIdentity) -> anyhow::Result<()> {
-    let tls = caller.connect(mesh_port, "80.maille", b"maille/1").await?;
+    let tls = caller
+        .connect(mesh_port, "80.maille", b"maille/1.1")
+        .await?;
     let (send, connection) = h2::client::handshake(tls).await?;
     let driver = tokio::spawn(connection);
     let status = send_request(send).await?;

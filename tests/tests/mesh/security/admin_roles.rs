@@ -64,6 +64,7 @@ fn expect_error(output: &ProcessOutput, expected: &str) -> anyhow::Result<()> {
 async fn request_other_identity(cluster: &Cluster) -> anyhow::Result<()> {
     let csr = identity::csr_with_sans("spiffe://mesh.test/ns/shop/sa/app", "app.shop")?;
     let request = CertifyRequest {
+        level: xds_api::node::LEVEL,
         csr: csr.into(),
         join_token: cluster.token("shop", "thief").await?,
         workload: "shop/thief".to_owned(),

@@ -6,14 +6,11 @@ use std::process::Command;
 use anyhow::ensure;
 use maille_tests::binaries::{Binaries, Release};
 
-use super::{Lines, add_key_paths, check_release};
+use super::{Lines, add_key_paths, check};
 
 #[test]
 fn no_configuration_field_is_gone() -> anyhow::Result<()> {
-    Release::ALL.into_iter().try_for_each(check_files)
-}
-
-fn check_files(release: Release) -> anyhow::Result<()> {
+    let release = Release::LAST;
     let binaries = Binaries::get();
     let mut lines = Lines::new();
     for entry in std::fs::read_dir(release.recording("config"))? {
@@ -37,5 +34,5 @@ fn check_files(release: Release) -> anyhow::Result<()> {
         let resolved = serde_saphyr::from_str(&String::from_utf8(output.stdout)?)?;
         add_key_paths(&mut lines, &format!("{name} "), &resolved);
     }
-    check_release(release, "configuration", &lines)
+    check("configuration", &lines)
 }

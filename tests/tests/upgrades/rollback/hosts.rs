@@ -122,6 +122,6 @@ impl Installation for Hosts {
     }
 
     async fn check_rollback_is_refused(&mut self) -> anyhow::Result<()> {
-        check_rollback_is_refused(&mut self.cluster, RELEASE).await
+        check_rollback_is_refused(&mut self.cluster).await
     }
 }

@@ -185,11 +185,11 @@ pub struct ExternalAuth {
     #[prost(uint32, tag = "13")]
     pub max_body_bytes: u32,
     /// Whether the authorizer must allow every method, host and path that the application may read in
-    /// the request. From feature level 4.
+    /// the request.
     #[prost(bool, tag = "14")]
     pub checks_all_readings: bool,
-    /// Whether Gateway API's rules apply to an HTTP check: only status 200 allows the request, and only
-    /// `Authorization` is sent without being listed. From feature level 4.
+    /// Whether Gateway API's rules apply to an HTTP check: only status 200 allows the request, and
+    /// only `Authorization` is sent without being listed.
     #[prost(bool, tag = "15")]
     pub follows_gateway_api: bool,
     #[prost(oneof = "external_auth::Authorizer", tags = "1, 2, 3")]
@@ -282,10 +282,9 @@ pub struct JwtVerification {
     #[prost(message, repeated, tag = "2")]
     pub claim_headers: ::prost::alloc::vec::Vec<JwtClaimHeader>,
     /// The first source that a request has provides its token. Empty means `Authorization: Bearer`.
-    /// From feature level 3.
     #[prost(message, repeated, tag = "3")]
     pub token_sources: ::prost::alloc::vec::Vec<JwtTokenSource>,
-    /// Whether an open request loses its claims when its token expires. From feature level 3.
+    /// Whether an open request loses its claims when its token expires.
     #[prost(bool, tag = "4")]
     pub closes_streams_on_expiry: bool,
 }
@@ -335,11 +334,10 @@ pub struct JwtIssuer {
     /// Whether the keys come from a URL, so that `KeyRefresh` applies.
     #[prost(bool, tag = "4")]
     pub is_fetched: bool,
-    /// The claims, one of which must have an audience. Empty means `aud`. From feature level 3.
+    /// The claims, one of which must have an audience. Empty means `aud`.
     #[prost(string, repeated, tag = "5")]
     pub audience_claims: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The accepted media types in the `typ` header, each with its `/`. Empty means any, or none. From
-    /// feature level 4.
+    /// The accepted media types in the `typ` header, each with its `/`. Empty means any, or none.
     #[prost(string, repeated, tag = "6")]
     pub token_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -377,7 +375,7 @@ pub struct JwtClaimCondition {
     /// A `.` is part of a name, or selects a member of an object.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Exact, or with one `*` at the end. From feature level 3, the `*` may be at the start.
+    /// Exact, or with one `*` at the end. The `*` may also be at the start.
     #[prost(string, repeated, tag = "2")]
     pub values: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "3")]
@@ -398,7 +396,7 @@ impl ::prost::Name for JwtClaimCondition {
 pub struct MissingToken {
     #[prost(message, repeated, tag = "1")]
     pub exempt: ::prost::alloc::vec::Vec<JwtExemption>,
-    /// If set, only requests that may have this cookie match. From feature level 4.
+    /// If set, only requests that may have this cookie match.
     #[prost(string, tag = "2")]
     pub cookie: ::prost::alloc::string::String,
 }
@@ -759,7 +757,7 @@ pub struct RateLimitPolicy {
     /// Present if the limits hold for all replicas together.
     #[prost(message, optional, tag = "6")]
     pub replicas: ::core::option::Option<RateLimitReplicas>,
-    /// Whether the policy applies to every port of the workload. From feature level 4.
+    /// Whether the policy applies to every port of the workload.
     #[prost(bool, tag = "7")]
     pub all_ports: bool,
 }
@@ -781,7 +779,7 @@ pub struct RateLimitMatch {
     >,
     #[prost(bool, tag = "2")]
     pub is_limited: bool,
-    /// Whether the conditions on headers and the query match every spelling. From feature level 4.
+    /// Whether the conditions on headers and the query match every spelling.
     #[prost(bool, tag = "3")]
     pub is_broad: bool,
 }
@@ -997,7 +995,7 @@ pub struct ShareResponse {
     /// By the index of the demand. A demand with `usage` has none if the leader's table is full.
     #[prost(btree_map = "uint32, message", tag = "2")]
     pub grants: ::prost::alloc::collections::BTreeMap<u32, QuotaGrant>,
-    /// Whether the leader reads `usage`. That of release 0.2.0 does not.
+    /// Whether the leader reads `usage`. It always does, but proxies of 0.5.0 check this.
     #[prost(bool, tag = "3")]
     pub counts_tokens: bool,
 }
@@ -1465,7 +1463,7 @@ pub struct ExternalCluster {
     #[prost(message, optional, tag = "3")]
     pub tls: ::core::option::Option<TlsOrigination>,
     /// Whether a host may lead to a link-local or cloud metadata address only if the application has
-    /// dialled one of the host's addresses. From feature level 4.
+    /// dialled one of the host's addresses.
     #[prost(bool, tag = "4")]
     pub restricts_link_local: bool,
 }
@@ -1497,10 +1495,10 @@ pub struct TlsOrigination {
     pub dns_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "5")]
     pub uris: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Only for an ExternalService. From feature level 3.
+    /// Only for an ExternalService.
     #[prost(message, optional, tag = "6")]
     pub client_certificate: ::core::option::Option<OriginationCertificate>,
-    /// Accepts any certificate. Only for a gateway's backends. From feature level 3.
+    /// Accepts any certificate. Only for a gateway's backends.
     #[prost(bool, tag = "40")]
     pub skip_verification: bool,
 }
@@ -1613,31 +1611,31 @@ pub struct Inbound {
     /// Like `InboundPort.audited_by`, for ports that are not in `ports`.
     #[prost(string, tag = "10")]
     pub default_audited_by: ::prost::alloc::string::String,
-    /// Absent if tracing is off. From feature level 2.
+    /// Absent if tracing is off.
     #[prost(message, optional, tag = "11")]
     pub tracing: ::core::option::Option<Tracing>,
-    /// In the order of evaluation. From feature level 2.
+    /// In the order of evaluation.
     #[prost(message, repeated, tag = "12")]
     pub rate_limits: ::prost::alloc::vec::Vec<RateLimitPolicy>,
-    /// Absent if all egress is allowed and no ExternalService applies. From feature level 2.
+    /// Absent if all egress is allowed and no ExternalService applies.
     #[prost(message, optional, tag = "18")]
     pub egress: ::core::option::Option<Egress>,
     /// If set, such as to `linkerd.cluster.local`, the application also gets the identity of a client
-    /// of this mesh in Linkerd's header and format. From feature level 4.
+    /// of this mesh in Linkerd's header and format.
     #[prost(string, tag = "40")]
     pub linkerd_identity_domain: ::prost::alloc::string::String,
-    /// Like `InboundPort.jwt`, for ports that are not in `ports`. From feature level 4.
+    /// Like `InboundPort.jwt`, for ports that are not in `ports`.
     #[prost(message, optional, tag = "50")]
     pub default_jwt: ::core::option::Option<JwtVerification>,
-    /// Like `InboundPort.auth_checks`, for ports that are not in `ports`. From feature level 4.
+    /// Like `InboundPort.auth_checks`, for ports that are not in `ports`.
     #[prost(message, repeated, tag = "51")]
     pub default_auth_checks: ::prost::alloc::vec::Vec<AuthCheck>,
-    /// Whether peers may also connect with mesh TLS to a redirected application port. Such a connection
-    /// reaches only that port. From feature level 4.
+    /// Whether peers may also connect with mesh TLS to a redirected application port. Such a
+    /// connection reaches only that port.
     #[prost(bool, tag = "52")]
     pub accepts_on_application_ports: bool,
     /// The ports that other hosts of this mesh cannot reach through the mesh port, such as
-    /// `80,8000-8010`. From feature level 4.
+    /// `80,8000-8010`.
     #[prost(string, tag = "53")]
     pub closed_on_mesh_port: ::prost::alloc::string::String,
 }
@@ -1670,7 +1668,7 @@ pub struct Tracing {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// The path for OTLP/HTTP. Empty for OTLP/gRPC. This and the next fields are from feature level 3.
+    /// The path for OTLP/HTTP. Empty for OTLP/gRPC.
     #[prost(string, tag = "6")]
     pub http_path: ::prost::alloc::string::String,
     /// The authority of an export. Empty: `<service>.<namespace>:<port>`.
@@ -1710,17 +1708,17 @@ pub struct InboundPort {
     /// name, `MeshSettings`, or empty. Traffic admitted without a match is counted under this name.
     #[prost(string, tag = "6")]
     pub audited_by: ::prost::alloc::string::String,
-    /// Absent unless a JWTPolicy applies. From feature level 2.
+    /// Absent unless a JWTPolicy applies.
     #[prost(message, optional, tag = "10")]
     pub jwt: ::core::option::Option<JwtVerification>,
-    /// A port with checks denies opaque connections. From feature level 3.
+    /// A port with checks denies opaque connections.
     #[prost(message, repeated, tag = "30")]
     pub auth_checks: ::prost::alloc::vec::Vec<AuthCheck>,
-    /// The foreign trust domains whose workloads may call the port. From feature level 3.
+    /// The foreign trust domains whose workloads may call the port.
     #[prost(string, repeated, tag = "31")]
     pub exported_to: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The allow rules of policies whose traffic has moved to other servers. They admit nothing, but
-    /// the open requests and connections that they match may finish. From feature level 5.
+    /// the open requests and connections that they match may finish.
     #[prost(message, repeated, tag = "32")]
     pub draining_rules: ::prost::alloc::vec::Vec<AuthorizationRule>,
 }
@@ -1788,7 +1786,7 @@ pub struct AuthorizationRule {
     /// Exact, or a prefix with one `*` at the end.
     #[prost(string, repeated, tag = "6")]
     pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// From feature level 2. Absent if it would be empty.
+    /// Absent if it would be empty.
     #[prost(message, optional, tag = "7")]
     pub conditions: ::core::option::Option<AuthorizationConditions>,
 }
@@ -1881,7 +1879,7 @@ pub struct AuthorizationConditions {
     pub claims: ::prost::alloc::vec::Vec<JwtClaimCondition>,
     #[prost(message, optional, tag = "11")]
     pub missing_token: ::core::option::Option<MissingToken>,
-    /// Only at gateways. From feature level 3.
+    /// Only at gateways.
     #[prost(message, optional, tag = "40")]
     pub client_certificate: ::core::option::Option<ClientCertificateCondition>,
 }
@@ -2008,7 +2006,7 @@ impl ::prost::Name for FaultInjection {
     }
 }
 /// The parts of an HTTPRoute rule's `retry` and `timeouts` that Envoy's RetryPolicy cannot express.
-/// From feature level 2, in a Route's `typed_per_filter_config` under the key "maille.retry".
+/// In a Route's `typed_per_filter_config` under the key "maille.retry".
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RouteRetry {
     /// The shortest delay before a retry.
@@ -2017,7 +2015,7 @@ pub struct RouteRetry {
     /// Whether an attempt that exceeds the per-try timeout is retried.
     #[prost(bool, tag = "2")]
     pub on_timeout: bool,
-    /// Whether the per-try timeout also covers the response's body. From feature level 4.
+    /// Whether the per-try timeout also covers the response's body.
     #[prost(bool, tag = "3")]
     pub timeout_covers_body: bool,
 }
@@ -2031,8 +2029,8 @@ impl ::prost::Name for RouteRetry {
         "type.googleapis.com/maille.v1.RouteRetry".into()
     }
 }
-/// A route rule's `sessionPersistence`. From feature level 2, in a Route's `typed_per_filter_config`
-/// under the key "maille.session".
+/// A route rule's `sessionPersistence`. In a Route's `typed_per_filter_config` under the key
+/// "maille.session".
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RouteSession {
     /// The name of the cookie or header that carries the session token.
@@ -2072,27 +2070,27 @@ pub struct Destination {
     /// The request header that hash-based balancers use as the key. Defaults to the client address.
     #[prost(string, tag = "5")]
     pub hash_header: ::prost::alloc::string::String,
-    /// Set for an ExternalService, whose `service` is `<name>.external`. From feature level 2.
+    /// Set for an ExternalService, whose `service` is `<name>.external`.
     #[prost(message, optional, tag = "6")]
     pub external: ::core::option::Option<ExternalCluster>,
-    /// Set if a BackendTLSPolicy targets the Service. Only gateways use it. From feature level 2.
+    /// Set if a BackendTLSPolicy targets the Service. Only gateways use it.
     #[prost(message, optional, tag = "7")]
     pub gateway_tls: ::core::option::Option<TlsOrigination>,
     /// The port's declared protocol if it is HTTP/2 or gRPC. A gateway uses HTTP/2 for these backends
-    /// and HTTP/1.1 for the others. From feature level 2.
+    /// and HTTP/1.1 for the others.
     #[prost(bool, tag = "8")]
     pub is_http2: bool,
-    /// The time over which a new endpoint's share rises to its full value. From feature level 4.
+    /// The time over which a new endpoint's share rises to its full value.
     #[prost(message, optional, tag = "9")]
     pub slow_start: ::core::option::Option<super::super::google::protobuf::Duration>,
     /// Set for `sessionAffinity: ClientIP`. A client keeps its endpoint until it has been idle for
-    /// this long. From feature level 4.
+    /// this long.
     #[prost(message, optional, tag = "10")]
     pub affinity_timeout: ::core::option::Option<
         super::super::google::protobuf::Duration,
     >,
     /// Replaces the cluster's `connect_timeout` for an attempt after which no other endpoint would be
-    /// tried. Absent if the user has set `connectTimeout`. From feature level 5.
+    /// tried. Absent if the user has set `connectTimeout`.
     #[prost(message, optional, tag = "11")]
     pub last_connect_timeout: ::core::option::Option<
         super::super::google::protobuf::Duration,
@@ -2129,8 +2127,7 @@ impl ::prost::Name for Revoked {
         "type.googleapis.com/maille.v1.Revoked".into()
     }
 }
-/// Takes the place of `Revoked` in a mesh that has peerings, or has changed its trust domain. From
-/// feature level 3.
+/// Takes the place of `Revoked` in a mesh that has peerings, or has changed its trust domain.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeeredTrust {
     /// This mesh's own revocations.
@@ -2196,11 +2193,11 @@ pub struct EndpointExtra {
     pub cluster: ::prost::alloc::string::String,
     #[prost(string, tag = "7")]
     pub network: ::prost::alloc::string::String,
-    /// Set for an endpoint in a peered mesh, whose trust domain is `cluster`. From feature level 3.
+    /// Set for an endpoint in a peered mesh, whose trust domain is `cluster`.
     #[prost(message, optional, tag = "8")]
     pub remote: ::core::option::Option<RemoteEndpoint>,
     /// Whether to dial the endpoint's own port. A proxy on the same host still dials `mesh_port`,
-    /// because its connections are not redirected. From feature level 4.
+    /// because its connections are not redirected.
     #[prost(bool, tag = "9")]
     pub dials_application_port: bool,
 }
@@ -2231,7 +2228,7 @@ pub struct RemoteEndpoint {
     /// When this changes, the proxy replaces its connections, because a gateway may be draining.
     #[prost(fixed64, tag = "5")]
     pub gateway_epoch: u64,
-    /// Whether the Peering sets no `connectTimeout`. From feature level 5.
+    /// Whether the Peering sets no `connectTimeout`.
     #[prost(bool, tag = "6")]
     pub is_timeout_default: bool,
 }
@@ -4461,8 +4458,7 @@ pub struct DeleteRequest {
     /// … or several references. Needs Validate.
     #[prost(message, repeated, tag = "7")]
     pub objects: ::prost::alloc::vec::Vec<ObjectReference>,
-    /// Reports what would be deleted, without writing. Needs Validate: an older controller ignores
-    /// this field, and deletes.
+    /// Reports what would be deleted, without writing.
     #[prost(bool, tag = "8")]
     pub dry_run: bool,
     /// Skips objects that do not exist. Needs Validate.
@@ -4707,7 +4703,7 @@ pub struct PreviewResponse {
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "4")]
     pub preview: ::core::option::Option<Preview>,
-    /// Absent unless requested, and from a controller before 0.4.0.
+    /// Absent unless requested.
     #[prost(message, optional, tag = "5")]
     pub traffic: ::core::option::Option<TrafficImpact>,
 }
@@ -5061,10 +5057,9 @@ pub struct StatusResponse {
     /// The rollout in progress, if any.
     #[prost(message, optional, tag = "19")]
     pub rollout: ::core::option::Option<Rollout>,
-    /// Absent from a controller before 0.3.0.
     #[prost(message, optional, tag = "20")]
     pub upgrade: ::core::option::Option<UpgradeStatus>,
-    /// The value of `mtls.port` in MeshSettings. Empty before 0.4.0.
+    /// The value of `mtls.port` in MeshSettings.
     #[prost(string, tag = "21")]
     pub mtls_port: ::prost::alloc::string::String,
 }
@@ -5176,7 +5171,6 @@ pub struct HealthResponse {
     /// cannot watch.
     #[prost(string, repeated, tag = "7")]
     pub unwatched_resources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Absent below feature level 4.
     #[prost(message, optional, tag = "8")]
     pub backup: ::core::option::Option<BackupStatus>,
     /// What is wrong with the stored copies of this controller's secrets. Empty if nothing is.
@@ -5194,6 +5188,9 @@ pub struct HealthResponse {
     /// How far the time in the replicated state is ahead of this controller's.
     #[prost(uint64, tag = "13")]
     pub cluster_time_ahead_seconds: u64,
+    /// Why this controller does not serve the mesh's feature level, with the remedy. Empty if it does.
+    #[prost(string, tag = "14")]
+    pub level_error: ::prost::alloc::string::String,
 }
 impl ::prost::Name for HealthResponse {
     const NAME: &'static str = "HealthResponse";
@@ -5242,6 +5239,8 @@ pub mod refused_proxy {
         OtherMesh = 2,
         /// Its configuration is newer than the controllers' state.
         Ahead = 3,
+        /// Its feature level is below the oldest that the controllers serve.
+        Outdated = 4,
     }
     impl Reason {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -5254,6 +5253,7 @@ pub mod refused_proxy {
                 Self::Expired => "EXPIRED",
                 Self::OtherMesh => "OTHER_MESH",
                 Self::Ahead => "AHEAD",
+                Self::Outdated => "OUTDATED",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -5263,6 +5263,7 @@ pub mod refused_proxy {
                 "EXPIRED" => Some(Self::Expired),
                 "OTHER_MESH" => Some(Self::OtherMesh),
                 "AHEAD" => Some(Self::Ahead),
+                "OUTDATED" => Some(Self::Outdated),
                 _ => None,
             }
         }
@@ -6203,7 +6204,7 @@ pub struct RevokeResponse {
     /// What this revocation does not cover.
     #[prost(string, repeated, tag = "3")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The mesh's feature level. 0 from a controller that lacks `PeerTrust`.
+    /// The mesh's feature level.
     #[prost(uint32, tag = "20")]
     pub feature_level: u32,
 }
@@ -6650,13 +6651,10 @@ pub struct EnforcementGapsResponse {
     /// the objects that the caller may not view.
     #[prost(message, repeated, tag = "3")]
     pub faults: ::prost::alloc::vec::Vec<ObjectFault>,
-    /// Absent from a controller before 0.4.0.
     #[prost(message, optional, tag = "4")]
     pub bypasses: ::core::option::Option<PolicyBypasses>,
-    /// Absent from a controller before 0.4.0.
     #[prost(message, optional, tag = "10")]
     pub finalization: ::core::option::Option<FinalizationChanges>,
-    /// Absent from a controller before 0.4.0.
     #[prost(message, optional, tag = "11")]
     pub open_hosts: ::core::option::Option<OpenHosts>,
 }
@@ -8330,7 +8328,7 @@ pub mod admin_client {
             self.inner.server_streaming(req, path, codec).await
         }
         /// Records the time of a backup. Call it once a complete snapshot that a quorum confirmed is on
-        /// disk. Does nothing below feature level 4.
+        /// disk.
         pub async fn record_backup(
             &mut self,
             request: impl tonic::IntoRequest<super::RecordBackupRequest>,
@@ -8522,10 +8520,7 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::ProtectionsResponse>,
             tonic::Status,
-        > {
-            drop(request);
-            Err(tonic::Status::unimplemented("the server does not implement this method"))
-        }
+        >;
         async fn members(
             &self,
             request: tonic::Request<super::MembersRequest>,
@@ -8554,10 +8549,7 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::FinalizeUpgradeResponse>,
             tonic::Status,
-        > {
-            drop(request);
-            Err(tonic::Status::unimplemented("the server does not implement this method"))
-        }
+        >;
         async fn create_token(
             &self,
             request: tonic::Request<super::CreateTokenRequest>,
@@ -8625,10 +8617,7 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::PeerTrustResponse>,
             tonic::Status,
-        > {
-            drop(request);
-            Err(tonic::Status::unimplemented("the server does not implement this method"))
-        }
+        >;
         /// Starts a root CA rotation, or aborts one before the new root has signed anything. The
         /// controllers complete the rotation automatically.
         async fn rotate(
@@ -8651,10 +8640,7 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::RequestRootResponse>,
             tonic::Status,
-        > {
-            drop(request);
-            Err(tonic::Status::unimplemented("the server does not implement this method"))
-        }
+        >;
         /// Like RequestRoot, with a subject that the caller chooses.
         async fn request_named_root(
             &self,
@@ -8662,18 +8648,12 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::RequestRootResponse>,
             tonic::Status,
-        > {
-            drop(request);
-            Err(tonic::Status::unimplemented("the server does not implement this method"))
-        }
+        >;
         /// Starts a rotation to the certificate that an external CA issued for the pending request.
         async fn import_root(
             &self,
             request: tonic::Request<super::ImportRootRequest>,
-        ) -> std::result::Result<tonic::Response<super::RotateResponse>, tonic::Status> {
-            drop(request);
-            Err(tonic::Status::unimplemented("the server does not implement this method"))
-        }
+        ) -> std::result::Result<tonic::Response<super::RotateResponse>, tonic::Status>;
         /// Takes the next steps of a change of the trust domain. Call it until it waits for no proxy.
         async fn change_trust_domain(
             &self,
@@ -8681,10 +8661,7 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::ChangeTrustDomainResponse>,
             tonic::Status,
-        > {
-            drop(request);
-            Err(tonic::Status::unimplemented("the server does not implement this method"))
-        }
+        >;
         /// Takes one step of a rotation of the cluster's secrets. Every member must be reachable.
         async fn rotate_secrets(
             &self,
@@ -8692,10 +8669,7 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::RotateSecretsResponse>,
             tonic::Status,
-        > {
-            drop(request);
-            Err(tonic::Status::unimplemented("the server does not implement this method"))
-        }
+        >;
         /// Lists the xDS clients of all controllers.
         async fn proxies(
             &self,
@@ -8708,10 +8682,7 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::EnforcementGapsResponse>,
             tonic::Status,
-        > {
-            drop(request);
-            Err(tonic::Status::unimplemented("the server does not implement this method"))
-        }
+        >;
         /// Waits until every live client has ACKed a mesh index. Returns early on a NACK or a timeout.
         async fn await_live(
             &self,
@@ -8765,17 +8736,14 @@ pub mod admin_server {
             tonic::Status,
         >;
         /// Records the time of a backup. Call it once a complete snapshot that a quorum confirmed is on
-        /// disk. Does nothing below feature level 4.
+        /// disk.
         async fn record_backup(
             &self,
             request: tonic::Request<super::RecordBackupRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RecordBackupResponse>,
             tonic::Status,
-        > {
-            drop(request);
-            Err(tonic::Status::unimplemented("the server does not implement this method"))
-        }
+        >;
         /// Creates a single-use invitation, with which another mesh can peer with this one.
         async fn invite_peering(
             &self,
@@ -8783,10 +8751,7 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::InvitePeeringResponse>,
             tonic::Status,
-        > {
-            drop(request);
-            Err(tonic::Status::unimplemented("the server does not implement this method"))
-        }
+        >;
         /// Redeems another mesh's invitation, which creates a Peering in each mesh.
         async fn accept_peering(
             &self,
@@ -8794,10 +8759,7 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::AcceptPeeringResponse>,
             tonic::Status,
-        > {
-            drop(request);
-            Err(tonic::Status::unimplemented("the server does not implement this method"))
-        }
+        >;
     }
     #[derive(Debug)]
     pub struct AdminServer<T> {
@@ -10993,8 +10955,7 @@ pub struct HttpPolicy {
     pub error_pages: ::core::option::Option<HttpErrorPages>,
     #[prost(message, optional, tag = "10")]
     pub client_limit: ::core::option::Option<HttpClientLimit>,
-    /// Whether the rule treats paths, headers and SNI as ingress-nginx does. From feature level 4,
-    /// like the following fields.
+    /// Whether the rule treats paths, headers and SNI as ingress-nginx does.
     #[prost(bool, tag = "11")]
     pub is_ingress_nginx: bool,
     #[prost(message, optional, tag = "12")]
@@ -11251,7 +11212,7 @@ pub struct Gateway {
     /// IP addresses to listen on. Empty: those of the proxy's own configuration.
     #[prost(string, repeated, tag = "7")]
     pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// At most one for each hostname. From feature level 3.
+    /// At most one for each hostname.
     #[prost(message, repeated, tag = "50")]
     pub acme_challenges: ::prost::alloc::vec::Vec<AcmeChallenge>,
 }
@@ -11314,10 +11275,10 @@ pub struct GatewayEdge {
     /// For an HTTP connection without requests.
     #[prost(uint64, tag = "7")]
     pub idle_timeout_millis: u64,
-    /// The networks of the trusted proxies, in CIDR notation. From feature level 3.
+    /// The networks of the trusted proxies, in CIDR notation.
     #[prost(string, repeated, tag = "8")]
     pub trusted_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Whether backends get the client's spelling of a path. From feature level 3.
+    /// Whether backends get the client's spelling of a path.
     #[prost(bool, tag = "9")]
     pub preserve_paths: bool,
 }
@@ -11373,16 +11334,16 @@ pub struct GatewayListener {
     /// The policies of the Gateway and of the listener. They are evaluated before a route's.
     #[prost(message, optional, tag = "6")]
     pub policy: ::core::option::Option<GatewayPolicy>,
-    /// The HTTPPolicies of the Gateway and of the listener. From feature level 3.
+    /// The HTTPPolicies of the Gateway and of the listener.
     #[prost(message, optional, tag = "40")]
     pub http_policy: ::core::option::Option<HttpPolicy>,
-    /// Whether clients of TLS 1.2 are rejected. From feature level 3.
+    /// Whether clients of TLS 1.2 are rejected.
     #[prost(bool, tag = "41")]
     pub requires_tls13: bool,
-    /// Absent if the port's validation applies. From feature level 3.
+    /// Absent if the port's validation applies.
     #[prost(message, optional, tag = "42")]
     pub client_validation: ::core::option::Option<ClientValidation>,
-    /// The clusters whose endpoints a peering listener leads to. From feature level 3.
+    /// The clusters whose endpoints a peering listener leads to.
     #[prost(string, repeated, tag = "60")]
     pub exported_clusters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -11407,7 +11368,7 @@ pub mod gateway_listener {
         TlsPassthrough = 3,
         TlsTerminate = 4,
         Tcp = 5,
-        /// Mesh mTLS of peered meshes, passed through to the endpoint in SNI. From feature level 3.
+        /// Mesh mTLS of peered meshes, passed through to the endpoint in SNI.
         Peering = 6,
     }
     impl Protocol {
@@ -11481,11 +11442,11 @@ pub struct ClientValidation {
     /// Whether clients without a valid certificate are accepted too.
     #[prost(bool, tag = "2")]
     pub allow_insecure_fallback: bool,
-    /// Revocation lists, in DER. From feature level 3.
+    /// Revocation lists, in DER.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub crls: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     /// If set, a client with an invalid certificate, or without a required one, completes the
-    /// handshake, and its requests are redirected to this URL. From feature level 4.
+    /// handshake, and its requests are redirected to this URL.
     #[prost(string, tag = "4")]
     pub error_page: ::prost::alloc::string::String,
 }
@@ -11540,8 +11501,8 @@ impl ::prost::Name for ConnectionBackend {
         "type.googleapis.com/maille.v1.ConnectionBackend".into()
     }
 }
-/// The requests of other rules to which the `GatewayPolicy` of an HTTP rule applies too. It is in the
-/// Route's `typed_per_filter_config` under the key "maille.scope". From feature level 4.
+/// The requests of other rules to which the `GatewayPolicy` of an HTTP rule applies too. It is in
+/// the Route's `typed_per_filter_config` under the key "maille.scope".
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RuleScope {
     /// The clusters of the rule's backends as written, even if it cannot use them.
@@ -11587,7 +11548,6 @@ pub struct GatewayPolicy {
     /// Without `ports` and `matches`. All uses of a policy's name share its token buckets.
     #[prost(message, repeated, tag = "5")]
     pub rate_limits: ::prost::alloc::vec::Vec<RateLimitPolicy>,
-    /// From feature level 3.
     #[prost(message, repeated, tag = "30")]
     pub auth_checks: ::prost::alloc::vec::Vec<AuthCheck>,
 }
@@ -11998,8 +11958,8 @@ pub struct CertifyRequest {
     /// The current certificate, if it has expired and so cannot be presented in a TLS handshake.
     #[prost(message, optional, tag = "5")]
     pub lapsed: ::core::option::Option<LapsedCertificate>,
-    /// The highest feature level that the caller supports. A mesh that has changed its trust domain
-    /// requires at least 3, from which callers accept a certificate under any of its names.
+    /// The highest feature level that the caller supports. A caller below the oldest level that the
+    /// controller serves is refused.
     #[prost(uint32, tag = "6")]
     pub level: u32,
 }
@@ -12315,10 +12275,7 @@ pub mod identity_server {
         async fn certify_application(
             &self,
             request: tonic::Request<super::CertifyApplicationRequest>,
-        ) -> std::result::Result<tonic::Response<super::CertifyResponse>, tonic::Status> {
-            drop(request);
-            Err(tonic::Status::unimplemented("the server does not implement this method"))
-        }
+        ) -> std::result::Result<tonic::Response<super::CertifyResponse>, tonic::Status>;
         /// Returns the cluster's secrets to a new controller. The caller authenticates with a controller
         /// join token, which is consumed by joining and not by this RPC.
         async fn secrets(
@@ -13556,10 +13513,10 @@ pub struct RosterRequest {
     /// Requests only the number of streams.
     #[prost(bool, tag = "2")]
     pub count_only: bool,
-    /// Requests only the clients that cannot enforce some policies. An older controller lists all.
+    /// Requests only the clients that cannot enforce some policies.
     #[prost(bool, tag = "3")]
     pub limited_only: bool,
-    /// Requests only the clients of these nodes. An older controller lists all.
+    /// Requests only the clients of these nodes.
     #[prost(string, repeated, tag = "4")]
     pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Requests `subscribers` of these Services, each `<namespace>/<name>`, among the `nodes`.
@@ -13584,7 +13541,6 @@ pub struct RosterResponse {
     /// The number of xDS streams.
     #[prost(uint64, tag = "2")]
     pub streams: u64,
-    /// Absent from a controller before 0.5.0.
     #[prost(message, optional, tag = "3")]
     pub subscribers: ::core::option::Option<Subscribers>,
 }
@@ -14450,10 +14406,7 @@ pub mod peer_server {
         async fn update_secrets(
             &self,
             request: tonic::Request<super::UpdateSecretsRequest>,
-        ) -> std::result::Result<tonic::Response<super::HeldSecrets>, tonic::Status> {
-            drop(request);
-            Err(tonic::Status::unimplemented("the server does not implement this method"))
-        }
+        ) -> std::result::Result<tonic::Response<super::HeldSecrets>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct PeerServer<T> {
@@ -15836,7 +15789,7 @@ pub mod peering_link_client {
             self.inner.server_streaming(req, path, codec).await
         }
         /// Reports what this mesh has received of the caller's trust, and whether its proxies have that.
-        /// The caller must be a controller of a peered mesh. Unimplemented before 0.4.0.
+        /// The caller must be a controller of a peered mesh.
         pub async fn received_trust(
             &mut self,
             request: impl tonic::IntoRequest<super::ReceivedTrustRequest>,
@@ -15901,17 +15854,14 @@ pub mod peering_link_server {
             tonic::Status,
         >;
         /// Reports what this mesh has received of the caller's trust, and whether its proxies have that.
-        /// The caller must be a controller of a peered mesh. Unimplemented before 0.4.0.
+        /// The caller must be a controller of a peered mesh.
         async fn received_trust(
             &self,
             request: tonic::Request<super::ReceivedTrustRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ReceivedTrustResponse>,
             tonic::Status,
-        > {
-            drop(request);
-            Err(tonic::Status::unimplemented("the server does not implement this method"))
-        }
+        >;
     }
     #[derive(Debug)]
     pub struct PeeringLinkServer<T> {
@@ -16285,7 +16235,7 @@ pub struct RegisterResponse {
     /// The advertised `host:port` of each controller. If empty, the host uses its initial addresses.
     #[prost(string, repeated, tag = "3")]
     pub controllers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The mesh's feature level. 0 before 0.4.0.
+    /// The mesh's feature level.
     #[prost(uint32, tag = "4")]
     pub feature_level: u32,
 }

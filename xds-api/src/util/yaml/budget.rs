@@ -2,8 +2,6 @@
 
 use super::ErrorKind;
 
-/// The size of one input as UTF-8: twice the largest write, which leaves room for comments.
-pub const MAX_INPUT_BYTES: usize = 16 << 20;
 /// The memory of one parsed input: about a million values, or 10,000 typical objects.
 pub const MAX_MEMORY_BYTES: usize = 64 << 20;
 /// The nesting of lists and maps. It is far above any Kubernetes object, and bounds recursion.

@@ -1,4 +1,4 @@
-//! Errors of decoding and parsing.
+//! Errors of parsing.
 
 use super::{MAX_DEPTH, Position};
 
@@ -15,9 +15,6 @@ pub struct Error {
 /// The reason why an input cannot be read. No message quotes a value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ErrorKind {
-    /// The bytes are not Unicode text.
-    #[error("the text is not valid UTF-8, UTF-16 or UTF-32; save the file as UTF-8")]
-    Encoding,
     /// The parser's own message.
     #[error("{0}")]
     Syntax(String),

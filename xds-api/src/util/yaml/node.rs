@@ -169,6 +169,11 @@ impl Node {
         matches!(self.value, Value::Null)
     }
 
+    /// Returns whether nothing follows the key, not even `null` or `~`.
+    pub const fn is_omitted(&self) -> bool {
+        self.is_null() && self.span.start == self.span.end
+    }
+
     /// Converts a [merged](Self::merged) node as `kubectl` would. The last duplicate key wins.
     pub fn to_json(&self) -> serde_json::Value {
         match &self.value {

@@ -5,40 +5,38 @@ use serde_json::{Value as Json, json};
 
 use super::*;
 
-fn parse_all(bytes: &[u8]) -> Result<Vec<Json>, Error> {
-    let text = decode(bytes)?;
-    parse(&text, &mut Budget::for_input(text.len()))
+fn parse_all(text: &str) -> Result<Vec<Json>, Error> {
+    parse(text, &mut Budget::for_input(text.len()))
         .map(|document| Ok(document?.into_node()?.to_json()))
         .collect()
 }
 
 #[test]
-fn encodings_byte_order_marks_and_line_ends_make_no_difference() {
+fn line_ends_make_no_difference() {
     let expected = vec![json!({"a": "é😀", "b": "x\ny\n"}), json!({"c": 1})];
-    for bom in ["", "\u{feff}"] {
-        for line_end in ["\n", "\r\n", "\r"] {
-            let text = format!("{bom}a: é😀\nb: |\n  x\n  y\n{bom}---\n{bom}c: 1\n\u{1a}");
-            let text = text.replace('\n', line_end);
-            let (utf16, utf32) = (|| text.encode_utf16(), || text.chars().map(u32::from));
-            for bytes in [
-                text.clone().into_bytes(),
-                utf16().flat_map(u16::to_le_bytes).collect(),
-                utf16().flat_map(u16::to_be_bytes).collect(),
-                utf32().flat_map(u32::to_le_bytes).collect(),
-                utf32().flat_map(u32::to_be_bytes).collect(),
-            ] {
-                assert_eq!(parse_all(&bytes).unwrap(), expected, "{bytes:?}");
-            }
-        }
+    for line_end in ["\n", "\r\n", "\r"] {
+        let text = "a: é😀 # comment\nb: |\n  x\n  y\n---\nc: 1\n".replace('\n', line_end);
+        assert_eq!(parse_all(&text).unwrap(), expected, "{text:?}");
     }
 }
 
 #[test]
-fn a_legacy_encoding_is_accepted_only_in_comments() {
-    assert_eq!(parse_all(b"# caf\xe9\na: 1").unwrap(), [json!({"a": 1})]);
-    let error = parse_all(b"a: 1\nb: caf\xe9").unwrap_err();
-    assert_eq!((error.position.line, error.kind), (2, ErrorKind::Encoding));
-    assert_eq!(parse_all(b"a\0:").unwrap_err().kind, ErrorKind::Encoding);
+fn the_remains_of_concatenated_files_are_errors() {
+    for text in ["a: 1\n\u{feff}b: 2\n", "a: 1\n\u{1a}", "a: b\u{1a}"] {
+        assert!(parse_all(text).is_err(), "{text:?}");
+    }
+}
+
+#[test]
+fn an_omitted_value_differs_from_an_explicit_null() {
+    let root = parse_one("a:\nb: # comment\nc: {d: }\ne: null\nf: ~\ng: ''\nh:").unwrap();
+    let entries = root
+        .entries()
+        .iter()
+        .chain(root.get("c").unwrap().entries());
+    let omitted = entries.filter(|(_, node)| node.is_omitted());
+    let names = Vec::from_iter(omitted.map(|(key, _)| key.name.as_str()));
+    assert_eq!(names, ["a", "b", "h", "d"]);
 }
 
 #[test]
@@ -51,7 +49,7 @@ fn document_separators_make_no_difference() {
         "{\"a\":1}{\"b\":2}",
     ] {
         let expected = [json!({"a": 1}), json!({"b": 2})];
-        assert_eq!(parse_all(text.as_bytes()).unwrap(), expected, "{text}");
+        assert_eq!(parse_all(text).unwrap(), expected, "{text}");
     }
     let single = parse_one("---\na: 1\n---\n# end\n").unwrap();
     assert_eq!(single.to_json(), json!({"a": 1}));
@@ -123,14 +121,11 @@ fn the_budget_covers_all_documents_together() {
     let ten = |item: &str| [item; 10].join(",");
     let (a, b, c) = (ten("x"), ten("*a"), ten("*b"));
     let document = format!("---\n[&a [{a}], &b [{b}], &c [{c}], {}]\n", ten("*c"));
-    assert_eq!(parse_all(document.as_bytes()).unwrap().len(), 1);
-    let error = parse_all(document.repeat(300).as_bytes()).unwrap_err();
+    assert_eq!(parse_all(&document).unwrap().len(), 1);
+    let error = parse_all(&document.repeat(300)).unwrap_err();
     assert_eq!(error.kind, ErrorKind::TooLarge);
     let large = format!("[&a {}, {}]", "x".repeat(100_000), ["*a"; 1000].join(","));
-    assert_eq!(
-        parse_all(large.as_bytes()).unwrap_err().kind,
-        ErrorKind::TooLarge
-    );
+    assert_eq!(parse_all(&large).unwrap_err().kind, ErrorKind::TooLarge);
 }
 
 #[test]
@@ -143,18 +138,12 @@ fn nesting_is_limited_even_through_aliases() {
     }
 }
 
-#[test]
-fn an_endless_input_is_rejected() {
-    let error = read(std::io::repeat(b'#')).unwrap_err();
-    assert_eq!(error.kind(), std::io::ErrorKind::FileTooLarge);
-}
-
 proptest! {
     #[test]
     fn no_input_panics(
         bytes in any::<Vec<u8>>(),
         text in "([-:,?#|>'\"!é \n\r\\[\\]{}]|&a |\\*a |<<: |---\n|0x|[a-c01]){0,60}",
     ) {
-        let _ = (parse_all(&bytes), parse_all(text.as_bytes()));
+        let _ = (parse_all(&String::from_utf8_lossy(&bytes)), parse_all(&text));
     }
 }

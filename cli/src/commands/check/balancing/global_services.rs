@@ -2,10 +2,8 @@
 //! use those of other clusters only if Cilium publishes them in EndpointSlices.
 
 use cli_core::failure::Outcome;
-use cli_core::kubernetes::Kubernetes;
-use cli_core::kubernetes::pod::name;
-use cli_core::util::json::ValueExt;
-use serde_json::Value;
+use cli_core::kubernetes::objects::{ObjectExt, Service, entry};
+use cli_core::kubernetes::{Kubernetes, service};
 
 use super::plugins::cilium_configs;
 use super::settings::is_true;
@@ -22,36 +20,41 @@ const SYNC_SLICES: &str = "service.cilium.io/global-sync-endpoint-slices";
 pub(in crate::commands::check) async fn finding(
     kubernetes: &Kubernetes,
 ) -> Outcome<Option<Finding>> {
-    let mut services = kubernetes.list("/api/v1/services").await?;
+    let mut services = kubernetes.list_in::<Service>(None).await?;
     // The clients of a headless Service select its endpoints, with or without a proxy.
-    services.retain(|it| is_true(annotation(it, GLOBAL)) && it["spec"]["clusterIP"] != "None");
+    services
+        .retain(|it| is_true(annotation(it, GLOBAL)) && service::cluster_ip(it) != Some("None"));
     if services.is_empty() {
         return Ok(None);
     }
     let configs = cilium_configs(kubernetes).await?;
-    let mut settings = configs.iter().map(|config| &config["data"]);
+    let mut settings = configs.iter().map(|config| &config.data);
     // Every member of a Cluster Mesh has an ID.
-    let member = settings.find(|it| !matches!(it["cluster-id"].text(), "" | "0"));
-    Ok(member.map(|it| evaluate(&services, is_true(&it["clustermesh-enable-endpoint-sync"]))))
+    let member = settings.find(|it| !matches!(entry(it, "cluster-id"), None | Some("" | "0")));
+    Ok(member.map(|it| {
+        evaluate(
+            &services,
+            is_true(entry(it, "clustermesh-enable-endpoint-sync")),
+        )
+    }))
 }
 
-fn annotation(service: &Value, [current, older]: Annotation) -> &Value {
-    let annotations = &service["metadata"]["annotations"];
-    annotations.get(current).unwrap_or(&annotations[older])
+fn annotation(service: &Service, [current, older]: Annotation) -> Option<&str> {
+    service.annotation(current).or(service.annotation(older))
 }
 
-fn evaluate(services: &[Value], can_sync: bool) -> Finding {
-    let report = |is_offender: &dyn Fn(&Value) -> bool, remedy: &str| {
+fn evaluate(services: &[Service], can_sync: bool) -> Finding {
+    let report = |is_offender: &dyn Fn(&Service) -> bool, remedy: &str| {
         let offenders: Vec<String> = services
             .iter()
             .filter(|it| is_offender(it))
-            .map(name)
+            .map(Service::qualified_name)
             .collect();
         let good = "Cilium publishes the remote endpoints of every global Service; proxies call these in plaintext";
         Finding::from_offenders(CheckId::GlobalServices, &offenders, good, remedy)
     };
     let synced = report(
-        &|it| !can_sync || !is_true(&it["metadata"]["annotations"][SYNC_SLICES]),
+        &|it| !can_sync || !is_true(it.annotation(SYNC_SLICES)),
         &format!(
             "meshed clients do not reach this global Service's endpoints in other clusters; set `clustermesh.enableEndpointSliceSynchronization=true` in Cilium's Helm values, and annotate the Service with `{SYNC_SLICES}=true`; the calls are then plaintext (see docs/reference/platforms.md)"
         ),
@@ -60,7 +63,7 @@ fn evaluate(services: &[Value], can_sync: bool) -> Finding {
         return synced;
     }
     report(
-        &|it| matches!(&*annotation(it, AFFINITY).text().to_lowercase(), "local" | "remote"),
+        &|it| matches!(&*annotation(it, AFFINITY).unwrap_or_default().to_lowercase(), "local" | "remote"),
         "meshed clients ignore `service.cilium.io/affinity`, and balance over all clusters; to fail over instead, peer the meshes (see docs/guides/multicluster.md)",
     )
     .or_warning()

@@ -2,7 +2,7 @@
 
 use cli_core::failure::{Exit, Outcome};
 use cli_core::kubernetes::Kubernetes;
-use cli_core::util::json::ValueExt;
+use cli_core::kubernetes::objects::{ConfigMap, Container, DaemonSet, ObjectExt};
 use serde_json::Value;
 
 const CALICO_API: &str = "crd.projectcalico.org/v1";
@@ -12,16 +12,16 @@ pub(super) const FELIX_CONTAINER: &str = "calico-node";
 /// agents, because any tenant can create it.
 pub(in crate::commands::check) async fn cilium_configs(
     kubernetes: &Kubernetes,
-) -> Outcome<Vec<Value>> {
+) -> Outcome<Vec<ConfigMap>> {
     let path = |namespace: &str| format!("/api/v1/namespaces/{namespace}/configmaps/cilium-config");
-    if let Some(config) = kubernetes.get(&path("kube-system")).await? {
+    if let Some(config) = kubernetes.get_as::<ConfigMap>(&path("kube-system")).await? {
         return Ok(vec![config]);
     }
     let mut configs = Vec::new();
     for set in daemon_sets(kubernetes, "cilium-agent").await? {
         configs.extend(
             kubernetes
-                .get(&path(set["metadata"]["namespace"].text()))
+                .get_as::<ConfigMap>(&path(set.namespace()))
                 .await?,
         );
     }
@@ -31,7 +31,7 @@ pub(in crate::commands::check) async fn cilium_configs(
 /// Returns the DaemonSets that run Calico's Felix.
 pub(in crate::commands::check) async fn calico_agents(
     kubernetes: &Kubernetes,
-) -> Outcome<Vec<Value>> {
+) -> Outcome<Vec<DaemonSet>> {
     daemon_sets(kubernetes, FELIX_CONTAINER).await
 }
 
@@ -50,15 +50,16 @@ pub(super) async fn felix_configurations(kubernetes: &Kubernetes) -> Outcome<Vec
 }
 
 /// Lists the DaemonSets that have this container and select at least one node.
-async fn daemon_sets(kubernetes: &Kubernetes, name: &str) -> Outcome<Vec<Value>> {
-    let mut sets = kubernetes.list("/apis/apps/v1/daemonsets").await?;
+async fn daemon_sets(kubernetes: &Kubernetes, name: &str) -> Outcome<Vec<DaemonSet>> {
+    let mut sets = kubernetes.list_in::<DaemonSet>(None).await?;
     sets.retain(|set| {
-        container(set, name).is_some() && set["status"]["desiredNumberScheduled"] != 0
+        let nodes = set.status.as_ref().map(|it| it.desired_number_scheduled);
+        container(set, name).is_some() && nodes != Some(0)
     });
     Ok(sets)
 }
 
-pub(super) fn container<'a>(set: &'a Value, name: &str) -> Option<&'a Value> {
-    let mut containers = set["spec"]["template"]["spec"]["containers"].items();
-    containers.find(|container| container["name"] == name)
+pub(super) fn container<'a>(set: &'a DaemonSet, name: &str) -> Option<&'a Container> {
+    let pod = set.spec.as_ref()?.template.spec.as_ref()?;
+    pod.containers.iter().find(|it| it.name == name)
 }

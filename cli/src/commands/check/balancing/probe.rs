@@ -7,16 +7,15 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use cli_core::failure::Outcome;
-use cli_core::kubernetes::Kubernetes;
-use cli_core::kubernetes::pod::{is_active, is_injected, is_ready, name};
+use cli_core::kubernetes::objects::{ObjectExt, Pod, Service};
+use cli_core::kubernetes::pod::{is_active, is_injected, is_ready, node_name};
+use cli_core::kubernetes::{Kubernetes, service};
 use cli_core::util::http_client::exchange_over;
-use cli_core::util::json::ValueExt;
 use futures_util::future::join_all;
-use http::{Method, StatusCode};
-use serde_json::Value;
+use http::Method;
 use xds_api::ports::PROXY_ADMIN;
 
-use crate::commands::check::{CheckId, Finding, pods};
+use crate::commands::check::{CheckId, Finding};
 use crate::commands::install::GATEWAY_LABEL;
 
 const ID: CheckId = CheckId::SocketBalancing;
@@ -31,17 +30,13 @@ pub(super) async fn finding(
     control_plane: &str,
     only: Option<&str>,
 ) -> Outcome<Option<Finding>> {
-    let pods = one_for_each_node(
-        kubernetes
-            .list(&pods::path("/api/v1", only, "pods"))
-            .await?,
-    );
+    let pods = one_for_each_node(kubernetes.list_in(only).await?);
     if pods.is_empty() {
         return Ok(None);
     }
     let service = format!("/api/v1/namespaces/{control_plane}/services/maille-webhook");
     let Some(dialled) = kubernetes
-        .get(&service)
+        .get_as::<Service>(&service)
         .await?
         .as_ref()
         .and_then(cluster_address)
@@ -59,32 +54,28 @@ pub(super) async fn finding(
 }
 
 /// Selects each node's newest meshed pod, which is the least likely to have an outdated proxy.
-fn one_for_each_node(mut pods: Vec<Value>) -> Vec<Value> {
+fn one_for_each_node(mut pods: Vec<Pod>) -> Vec<Pod> {
     pods.retain(|pod| is_injected(pod) && is_active(pod) && is_ready(pod));
     // A gateway redirects nothing, so its network tracks no connections.
-    pods.retain(|pod| pod["metadata"]["labels"][GATEWAY_LABEL].is_null());
-    pods.sort_by_cached_key(|pod| Reverse(pod["metadata"]["creationTimestamp"].text().to_owned()));
+    pods.retain(|pod| pod.label(GATEWAY_LABEL).is_none());
+    pods.sort_by_key(|pod| Reverse(pod.metadata.creation_timestamp.clone()));
     let mut nodes = BTreeSet::new();
-    pods.retain(|pod| nodes.insert(pod["spec"]["nodeName"].text().to_owned()));
+    pods.retain(|pod| nodes.insert(node_name(pod).map(str::to_owned)));
     pods
 }
 
-fn cluster_address(service: &Value) -> Option<SocketAddr> {
-    let spec = &service["spec"];
-    let port = u16::try_from(spec["ports"][0]["port"].as_u64()?).ok()?;
-    Some(SocketAddr::new(
-        spec["clusterIP"].text().parse().ok()?,
-        port,
-    ))
+fn cluster_address(service: &Service) -> Option<SocketAddr> {
+    let address = service::cluster_ip(service)?.parse().ok()?;
+    let port = u16::try_from(service::ports(service).next()?.port).ok()?;
+    Some(SocketAddr::new(address, port))
 }
 
 async fn observe(
     kubernetes: &Kubernetes,
-    pod: &Value,
+    pod: &Pod,
     dialled: SocketAddr,
 ) -> Result<SocketAddr, String> {
-    let [namespace, name] = ["namespace", "name"].map(|key| pod["metadata"][key].text());
-    let port = kubernetes.port(namespace, name, PROXY_ADMIN);
+    let port = kubernetes.port(pod.namespace(), pod.name(), PROXY_ADMIN);
     let stream = port.connect().await.map_err(|error| error.to_string())?;
     let request = exchange_over(
         stream,
@@ -94,21 +85,15 @@ async fn observe(
         dialled.to_string(),
     );
     let (status, text) = request.await.map_err(|error| error.to_string())?;
-    if status == StatusCode::NOT_FOUND {
-        return Err("its proxy is too old; upgrade it".to_owned());
-    }
     let text = text.trim();
     text.parse().map_err(|_| format!("{status}: {text:?}"))
 }
 
-fn evaluate(
-    dialled: SocketAddr,
-    pods: &[Value],
-    results: &[Result<SocketAddr, String>],
-) -> Finding {
+fn evaluate(dialled: SocketAddr, pods: &[Pod], results: &[Result<SocketAddr, String>]) -> Finding {
     let (mut offenders, mut gap) = (Vec::new(), None);
     for (pod, result) in pods.iter().zip(results) {
-        let (pod, node) = (name(pod), pod["spec"]["nodeName"].text());
+        let node = node_name(pod).unwrap_or_default();
+        let pod = pod.qualified_name();
         match result {
             Ok(seen) if *seen == dialled => {}
             Ok(seen) => offenders.push(format!("{node} ({pod} sees {seen} for {dialled})")),
@@ -131,12 +116,13 @@ mod tests {
 
     use super::*;
     use crate::commands::check::Verdict;
+    use crate::commands::check::testing::typed_list;
 
     #[test]
     fn the_newest_ready_pod_of_each_node_is_probed() {
         let pod = |node: &str, year: &str, ready: &str| {
             json!({
-                "metadata": {"creationTimestamp": year, "annotations": {INJECTED_ANNOTATION: "native"}},
+                "metadata": {"creationTimestamp": format!("{year}-01-01T00:00:00Z"), "annotations": {INJECTED_ANNOTATION: "native"}},
                 "spec": {"nodeName": node},
                 "status": {"conditions": [{"type": "Ready", "status": ready}]},
             })
@@ -146,8 +132,8 @@ mod tests {
         gateway["metadata"]["labels"] = json!({GATEWAY_LABEL: "edge"});
         let others = [gateway, pod("a", "2021", "True"), pod("b", "2024", "False")];
         assert_eq!(
-            one_for_each_node([&others[..], &expected[..]].concat()),
-            expected
+            one_for_each_node(typed_list(&[&others[..], &expected[..]].concat())),
+            typed_list::<Pod>(&expected)
         );
     }
 
@@ -156,7 +142,7 @@ mod tests {
         let [service, pod] = [96, 244].map(|it: u8| SocketAddr::from(([10, it, 0, 1], 443)));
         let check = |results: [Result<SocketAddr, String>; 2], expected: Verdict| {
             assert_eq!(
-                evaluate(service, &[Value::Null, Value::Null], &results).verdict,
+                evaluate(service, &[Pod::default(), Pod::default()], &results).verdict,
                 expected
             );
         };

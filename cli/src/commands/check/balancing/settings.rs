@@ -3,7 +3,7 @@
 
 use cli_core::failure::Outcome;
 use cli_core::kubernetes::Kubernetes;
-use cli_core::kubernetes::pod::name;
+use cli_core::kubernetes::objects::{ConfigMap, DaemonSet, ObjectExt, entry};
 use cli_core::util::json::ValueExt;
 use serde_json::Value;
 
@@ -32,40 +32,37 @@ pub(in crate::commands::check) async fn finding(
 }
 
 /// Accepts the spellings of Cilium and of Felix.
-pub(in crate::commands::check) fn is_true(value: &Value) -> bool {
-    *value == true
-        || matches!(
-            &*value.text().to_lowercase(),
-            "true" | "t" | "1" | "yes" | "y"
-        )
+pub(in crate::commands::check) fn is_true(value: Option<&str>) -> bool {
+    let value = value.unwrap_or_default().to_lowercase();
+    matches!(&*value, "true" | "t" | "1" | "yes" | "y")
 }
 
-fn check_cilium(config: &Value) -> Finding {
-    let settings = &config["data"];
+fn check_cilium(config: &ConfigMap) -> Finding {
+    let setting = |key: &str| entry(&config.data, key);
     // Older versions use `strict` or `probe`. Replacing kube-proxy enables socket load balancing
     // regardless of `bpf-lb-sock`.
-    let replacement = &settings["kube-proxy-replacement"];
+    let replacement = setting("kube-proxy-replacement");
     let balances = is_true(replacement)
-        || matches!(replacement.text(), "strict" | "probe")
-        || is_true(&settings["bpf-lb-sock"]);
+        || matches!(replacement, Some("strict" | "probe"))
+        || is_true(setting("bpf-lb-sock"));
     let remedy = format!(
         "set `socketLB.hostNamespaceOnly=true` in its Helm values, or `bpf-lb-sock-hostns-only` in ConfigMap {}, and restart its agents",
-        name(config)
+        config.qualified_name()
     );
-    let exempts_pods = is_true(&settings["bpf-lb-sock-hostns-only"]);
+    let exempts_pods = is_true(setting("bpf-lb-sock-hostns-only"));
     to_finding("Cilium", balances && !exempts_pods, &remedy)
 }
 
 /// Checks each DaemonSet with the default FelixConfiguration, and with that of each node.
-fn check_calico(agents: &[Value], configurations: &[Value]) -> Vec<Finding> {
+fn check_calico(agents: &[DaemonSet], configurations: &[Value]) -> Vec<Finding> {
     if agents.is_empty() && configurations.is_empty() {
         return Vec::new();
     }
-    let absent = [Value::Null];
+    let absent = [DaemonSet::default()];
     let default = configurations
         .iter()
         .find(|it| it["metadata"]["name"] == "default");
-    let default = default.unwrap_or(&absent[0]);
+    let default = default.unwrap_or(&Value::Null);
     let is_for_node = |it: &&Value| it["metadata"]["name"].text().starts_with("node.");
     let agents = if agents.is_empty() {
         &absent[..]
@@ -84,27 +81,32 @@ fn check_calico(agents: &[Value], configurations: &[Value]) -> Vec<Finding> {
 
 /// Felix prefers its environment to its node's FelixConfiguration, and that to the default one.
 /// Its eBPF mode balances at connect time by default. Versions before 3.27 use another setting.
-fn check_felix(agent: &Value, node: &Value, default: &Value) -> Finding {
+fn check_felix(agent: &DaemonSet, node: &Value, default: &Value) -> Finding {
     let variable = |field: &str| {
         let wanted = format!("FELIX_{field}");
-        let variables = plugins::container(agent, plugins::FELIX_CONTAINER)?["env"].items();
-        let found = variables.filter(|it| it["name"].text().eq_ignore_ascii_case(&wanted));
-        found.last()?.get("value")
+        let variables = plugins::container(agent, plugins::FELIX_CONTAINER)?
+            .env
+            .as_ref()?;
+        let found = variables
+            .iter()
+            .rfind(|it| it.name.eq_ignore_ascii_case(&wanted));
+        found?.value.clone()
     };
     let setting = |field: &str| {
-        variable(field)
-            .or(node["spec"].get(field))
-            .or(default["spec"].get(field))
+        let configured = node["spec"].get(field).or(default["spec"].get(field));
+        // A switch is a boolean there.
+        let as_text = |it: &Value| it.as_str().map_or_else(|| it.to_string(), str::to_owned);
+        variable(field).or(configured.map(as_text))
     };
     let mode = "bpfConnectTimeLoadBalancing";
     let exempts_pods = match setting(mode) {
-        Some(mode) => mode.text().eq_ignore_ascii_case("Disabled"),
-        None => setting("bpfConnectTimeLoadBalancingEnabled").is_some_and(|it| !is_true(it)),
+        Some(mode) => mode.eq_ignore_ascii_case("Disabled"),
+        None => setting("bpfConnectTimeLoadBalancingEnabled").is_some_and(|it| !is_true(Some(&it))),
     };
     let remedy = if variable(mode).is_some() {
         format!(
             "set FELIX_BPFCONNECTTIMELOADBALANCING=Disabled and FELIX_BPFHOSTNETWORKEDNATWITHOUTCTLB=Enabled in DaemonSet {}",
-            name(agent)
+            agent.qualified_name()
         )
     } else {
         format!(
@@ -114,7 +116,7 @@ fn check_felix(agent: &Value, node: &Value, default: &Value) -> Finding {
     };
     to_finding(
         "Calico",
-        setting("bpfEnabled").is_some_and(is_true) && !exempts_pods,
+        is_true(setting("bpfEnabled").as_deref()) && !exempts_pods,
         &remedy,
     )
 }
@@ -135,11 +137,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::commands::check::testing::typed;
 
     #[test]
     fn cilium_socket_load_balancing_fails_and_names_the_setting() {
         let check = |settings: Value, passed: bool| {
-            let finding = check_cilium(&json!({"data": settings}));
+            let finding = check_cilium(&typed(&json!({"data": settings})));
             assert_eq!(finding.passed(), passed, "{settings}");
             let remedy = finding.detail.contains("socketLB.hostNamespaceOnly=true");
             assert_eq!(remedy, !passed, "{finding:?}");
@@ -157,7 +160,11 @@ mod tests {
     #[test]
     fn calico_balances_inside_pods_only_in_ebpf_mode() {
         let check = |settings: Value, passed: bool| {
-            let finding = check_felix(&Value::Null, &Value::Null, &json!({"spec": settings}));
+            let finding = check_felix(
+                &DaemonSet::default(),
+                &Value::Null,
+                &json!({"spec": settings}),
+            );
             assert_eq!(finding.passed(), passed, "{settings}");
             let remedy = finding
                 .detail
@@ -180,7 +187,7 @@ mod tests {
         let check = |env: Value, configurations: &[Value], expected: &str| {
             let pod = json!({"containers": [{"name": "calico-node", "env": env}]});
             let agent = json!({"spec": {"template": {"spec": pod}}});
-            let findings = check_calico(&[agent], configurations);
+            let findings = check_calico(&[typed(&agent)], configurations);
             let worst = findings.iter().min_by_key(|it| it.passed());
             assert!(
                 worst.is_some_and(|it| it.detail.contains(expected)),

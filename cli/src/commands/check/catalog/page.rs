@@ -20,8 +20,7 @@ here, and `-o json` has that link under `docs`.
 | `unknown` | The check lacked data, and the finding says why. Fix the failed checks first. | 0 |
 | `FAILED` | Something is wrong, or a query that the check needs has failed. | 1 |
 
-A check that does not apply to the cluster is omitted. Some checks only warn until an
-[upgrade](../guides/upgrade.md) is finalized.
+A check that does not apply to the cluster is omitted.
 ";
 /// Each scope, with its heading and when its checks run.
 const SECTIONS: [(Scope, &str, &str); 4] = [

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::SignedDuration;
 use xds_api::generated::maille::v1::RefusedProxy;
 use xds_api::generated::maille::v1::refused_proxy::Reason;
-use xds_api::node::RECOVERY_LEVEL;
+use xds_api::node::oldest_served_release;
 use xds_api::spiffe::SpiffeId;
 
 use super::survey::Survey;
@@ -17,7 +17,8 @@ use crate::commands::check::{CheckId, Finding};
 const MAX_TIME_AHEAD_SECONDS: u64 = 300;
 const GUIDE: &str = "see docs/guides/disaster-recovery.md";
 const RECOVER: &str = "save a snapshot, note the leader, stop all controllers, run `maille-controller recover --config /etc/maille/controller.yaml --yes` there as the user maille, start it, and join any others again (the guide has the steps for Kubernetes)";
-const REJOIN: &str = "write the output of its command to each host's joinTokenFile, and restart its proxy (before 0.5.0, with an empty dataDir)";
+const REJOIN: &str =
+    "write the output of its command to each host's joinTokenFile, and restart its proxy";
 
 /// Runs the checks. `gap` names the controllers that the survey does not cover.
 pub(super) fn findings(
@@ -25,32 +26,12 @@ pub(super) fn findings(
     namespace: Option<&str>,
     gap: Option<&str>,
 ) -> [Finding; 3] {
-    let mut statuses = survey
-        .controllers
-        .iter()
-        .map(|controller| &controller.status);
-    let level = statuses
-        .clone()
-        .map(|status| status.feature_level)
-        .max()
-        .unwrap_or_default();
-    let is_old = statuses.any(|status| {
-        status
-            .upgrade
-            .as_ref()
-            .is_none_or(|upgrade| upgrade.target_level < RECOVERY_LEVEL)
-    });
-    let gap = gap.or(is_old.then_some("a controller is too old; upgrade it"));
     [
         proxies_admitted(survey, namespace),
         data_intact(survey),
         cluster_time(survey),
     ]
-    .map(|finding| {
-        finding
-            .unknown_if(gap)
-            .or_warning_below(RECOVERY_LEVEL, level)
-    })
+    .map(|finding| finding.unknown_if(gap))
 }
 
 fn proxies_admitted(survey: &Survey, namespace: Option<&str>) -> Finding {
@@ -67,6 +48,11 @@ fn proxies_admitted(survey: &Survey, namespace: Option<&str>) -> Finding {
                 .insert(describe(proxy));
         }
     }
+    let guide = if by_reason.keys().eq([&Reason::Outdated]) {
+        "see docs/guides/upgrade.md"
+    } else {
+        GUIDE
+    };
     let problems = by_reason.into_iter().map(|(reason, proxies)| {
         format!(
             "{}: {}",
@@ -79,7 +65,7 @@ fn proxies_admitted(survey: &Survey, namespace: Option<&str>) -> Finding {
         CheckId::ProxiesAdmitted,
         problems.is_empty(),
         "no proxy is being refused".to_owned(),
-        format!("{}; {GUIDE}", problems.join(". ")),
+        format!("{}; {guide}", problems.join(". ")),
     )
 }
 
@@ -89,7 +75,7 @@ fn describe(proxy: &RefusedProxy) -> String {
         .as_ref()
         .and_then(|id| id.namespace().zip(id.service_account()));
     match (proxy.reason(), account) {
-        (Reason::Ahead, _) => proxy.node.clone(),
+        (Reason::Ahead | Reason::Outdated, _) => proxy.node.clone(),
         (Reason::Expired | Reason::OtherMesh, Some((namespace, account))) => format!(
             "{} (`maille token create -n {namespace} -s {account}`)",
             proxy.node
@@ -108,6 +94,10 @@ fn remedy(reason: Reason) -> String {
         ),
         Reason::Ahead => format!(
             "the proxy claims a configuration that the controllers never had, and gets no changes. If this is the only refused proxy, restart it with an empty dataDir and, on a host, a new token. Only if the controllers' disks are an older copy and the current ones are lost, {RECOVER}"
+        ),
+        Reason::Outdated => format!(
+            "the proxy is older than {}, so it gets no changes, and fails when its certificate expires; upgrade it, restart its pod, or roll the controllers back",
+            oldest_served_release()
         ),
         Reason::Other => "the proxy gets no configuration".to_owned(),
     }

@@ -12,9 +12,7 @@ const MAX_SKEW_SECONDS: u64 = 3600;
 /// An overdue backup does not affect traffic, so it is only a warning. `now` is in Unix seconds.
 pub(super) fn finding(survey: &Survey, now: i64) -> Finding {
     let statuses = survey.controllers.iter().filter_map(|it| it.health.backup);
-    let Some(last_at) = statuses.clone().map(|it| it.last_at).max() else {
-        return Finding::unknown(ID, "backups are recorded once the upgrade is finalized");
-    };
+    let last_at = statuses.clone().map(|it| it.last_at).max().unwrap_or(0);
     if last_at > now.cast_unsigned() + MAX_SKEW_SECONDS {
         let detail = "a wrong clock has dated the last backup in the future, so its age is unknown; save a new one";
         return Finding::failed(ID, detail.to_owned()).or_warning();

@@ -72,7 +72,7 @@ fn one_leader(survey: &Survey) -> Finding {
         format!(
             "{problem}; a quorum of voters must be running and able to reach each other on the \
              peer port; {REJOIN}; if a majority have permanently lost their data, see \
-             docs/guides/backup-and-restore.md"
+             docs/guides/disaster-recovery.md"
         ),
     )
 }

@@ -19,11 +19,7 @@ const CHECKS: [CheckId; 5] = [
     CheckId::Finalization,
 ];
 
-pub(super) async fn findings(
-    cluster: &Cluster,
-    namespace: Option<&str>,
-    level: u32,
-) -> [Finding; 5] {
+pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> [Finding; 5] {
     let call = async |mut client: Client| {
         let mut request = Request::new(api::EnforcementGapsRequest {});
         if let Some(namespace) = namespace {
@@ -36,21 +32,20 @@ pub(super) async fn findings(
     match cluster.call(call).await.map(tonic::Response::into_inner) {
         Ok(response) => [
             gaps(&response),
-            open_hosts(response.open_hosts),
+            open_hosts(&response.open_hosts.unwrap_or_default().names),
             faults(&response.faults),
-            bypasses(response.bypasses).or_warning_until_finalized(level),
-            finalization(response.finalization),
+            bypasses(&response.bypasses.unwrap_or_default().messages),
+            finalization(response.finalization.unwrap_or_default()),
         ],
         Err(status) => CHECKS.map(|id| Finding::from_status(id, &status)),
     }
 }
 
-/// Warns about every object that the finalization affects, because it cannot be undone.
-fn finalization(found: Option<api::FinalizationChanges>) -> Finding {
+/// Warns about the changes that the controller reports for a pending feature level, because the
+/// finalization cannot be undone. An empty list does not show that any object was examined.
+fn finalization(found: api::FinalizationChanges) -> Finding {
     const ID: CheckId = CheckId::Finalization;
-    let Some(api::FinalizationChanges { changes, omitted }) = found else {
-        return Finding::unknown(ID, "the controller is too old; upgrade it");
-    };
+    let api::FinalizationChanges { changes, omitted } = found;
     let mut objects = BTreeMap::<&str, Vec<&str>>::new();
     for change in &changes {
         let listed = objects.entry(&change.message).or_default();
@@ -59,34 +54,28 @@ fn finalization(found: Option<api::FinalizationChanges>) -> Finding {
     let describe = |(text, names): (&str, Vec<&str>)| format!("{}: {text}", names.join(", "));
     let mut texts: Vec<String> = objects.into_iter().map(describe).collect();
     texts.extend((omitted > 0).then(|| format!("{omitted} more changes are not shown")));
-    let good = "no pending finalization changes an object's traffic".to_owned();
+    let good = "the controller reports no change that waits for finalization".to_owned();
     let bad = format!("once the upgrade is finalized: {}", texts.join(". "));
     Finding::new(ID, changes.is_empty(), good, bad).or_warning()
 }
 
 /// Only warns, because the controllers cannot see a host's firewall or its cloud's.
-fn open_hosts(found: Option<api::OpenHosts>) -> Finding {
+fn open_hosts(names: &[String]) -> Finding {
     const ID: CheckId = CheckId::HostPortsRestricted;
-    let Some(api::OpenHosts { names }) = found else {
-        return Finding::unknown(ID, "the controller is too old; upgrade it");
-    };
     let good =
         "no host lets every meshed client reach other ports through the mesh port".to_owned();
     let bad = format!(
         "{}: through TCP 4743, any meshed client reaches ports that a firewall closes; select these hosts with an Allow AuthorizationPolicy, or use the application's ports (see docs/guides/network-policies.md)",
-        list_names(&names)
+        list_names(names)
     );
     Finding::new(ID, names.is_empty(), good, bad).or_warning()
 }
 
 /// Fails if traffic gets past a policy.
-fn bypasses(bypasses: Option<api::PolicyBypasses>) -> Finding {
+fn bypasses(messages: &[String]) -> Finding {
     const ID: CheckId = CheckId::PoliciesHold;
-    let Some(api::PolicyBypasses { messages }) = bypasses else {
-        return Finding::unknown(ID, "the controller is too old; upgrade it");
-    };
     let good = "every policy has its target, and the backends of routes enforce it".to_owned();
-    Finding::new(ID, messages.is_empty(), good, list_names(&messages))
+    Finding::new(ID, messages.is_empty(), good, list_names(messages))
 }
 
 /// Fails if a policy fails all its requests, and warns about other faults.

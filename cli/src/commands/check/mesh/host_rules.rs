@@ -9,9 +9,8 @@ use xds_api::redirection::RedirectionFault;
 use crate::commands::check::finding::list_names;
 use crate::commands::check::{CheckId, Finding};
 
-/// Rules that are back, or that the user has removed, are only a warning. `level` is the mesh's
-/// feature level.
-pub(super) fn evaluate(response: &api::ProxiesResponse, level: u32) -> Finding {
+/// Rules that are back, or that the user has removed, are only a warning.
+pub(super) fn evaluate(response: &api::ProxiesResponse) -> Finding {
     let describe = |fault: RedirectionFault| {
         let proxies = response.proxies.iter();
         let reporting = proxies.filter(|proxy| proxy.redirection_fault == fault.name());
@@ -35,9 +34,7 @@ pub(super) fn evaluate(response: &api::ProxiesResponse, level: u32) -> Finding {
     }
     let unreachable = response.silent_controllers.join(", ");
     let gap = format!("{unreachable} did not report the proxies that are connected there");
-    finding
-        .or_warning_until_finalized(level)
-        .unknown_if((!unreachable.is_empty()).then_some(gap.as_str()))
+    finding.unknown_if((!unreachable.is_empty()).then_some(gap.as_str()))
 }
 
 fn explain(fault: RedirectionFault) -> &'static str {
@@ -62,14 +59,12 @@ fn explain(fault: RedirectionFault) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use xds_api::node::PROTECTION_LEVEL;
-
     use super::*;
     use crate::commands::check::finding::Verdict;
 
     #[test]
-    fn only_a_lasting_fault_fails_and_only_after_finalization() {
-        let check = |faults: &[&str], level: u32, expected: Verdict| {
+    fn only_a_lasting_fault_fails() {
+        let check = |faults: &[&str], expected: Verdict| {
             let proxy = |fault: &&str| api::Proxy {
                 redirection_fault: (*fault).to_owned(),
                 ..Default::default()
@@ -78,17 +73,12 @@ mod tests {
                 proxies: faults.iter().map(proxy).collect(),
                 ..Default::default()
             };
-            assert_eq!(evaluate(&response, level).verdict, expected, "{faults:?}");
+            assert_eq!(evaluate(&response).verdict, expected, "{faults:?}");
         };
-        check(&[""], PROTECTION_LEVEL, Verdict::Ok);
-        check(
-            &["", "restored", "stopped"],
-            PROTECTION_LEVEL,
-            Verdict::Warning,
-        );
+        check(&[""], Verdict::Ok);
+        check(&["", "restored", "stopped"], Verdict::Warning);
         for fault in ["missing", "forwarded", "nat"] {
-            check(&[fault, "restored"], PROTECTION_LEVEL, Verdict::Failed);
-            check(&[fault], PROTECTION_LEVEL - 1, Verdict::Warning);
+            check(&[fault, "restored"], Verdict::Failed);
         }
     }
 }

@@ -15,25 +15,24 @@ const ID: CheckId = CheckId::PeersCurrent;
 /// The time that a recent change gets to arrive, and a peered mesh to elect a leader.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) async fn finding(cluster: &Cluster, level: u32) -> Finding {
+pub(super) async fn finding(cluster: &Cluster) -> Finding {
     let (deadline, mut earlier) = (
         Instant::now() + SETTLE_TIMEOUT,
         PeerTrustResponse::default(),
     );
-    let finding = loop {
+    loop {
         let mut response = match peer_trust::fetch(cluster).await {
             Ok(response) => response,
-            Err(status) => break Finding::from_status(ID, &status),
+            Err(status) => return Finding::from_status(ID, &status),
         };
         peer_trust::carry_over(&earlier, &mut response);
         let finding = evaluate(&response);
         if !finding.is_failed() || Instant::now() >= deadline {
-            break finding;
+            return finding;
         }
         earlier = response;
         tokio::time::sleep(POLL_INTERVAL).await;
-    };
-    finding.or_warning_until_finalized(level)
+    }
 }
 
 /// Fails if a peered mesh may admit what this one revokes, and warns about the other gaps.

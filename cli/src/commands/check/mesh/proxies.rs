@@ -12,8 +12,6 @@ const MAX_LAG_SECONDS: u64 = 30;
 /// A certificate is renewed at about half its lifetime. Renewal is overdue this close to expiry,
 /// or with a quarter of a shorter lifetime left.
 const LEAF_WARNING_SECONDS: i64 = 3600;
-/// The first feature level at which a proxy accepts a changed trust domain.
-const TRUST_DOMAIN_LEVEL: u32 = 3;
 /// An Envoy with this many xDS resources takes about 140 MiB, and its default limit in a Guaranteed
 /// pod starts at 192 MiB.
 const MANY_ENVOY_RESOURCES: u64 = 2_000;
@@ -29,13 +27,11 @@ const CHECKS: [CheckId; 8] = [
     CheckId::CertificatesRenew,
 ];
 
-/// Runs the checks. `authority` describes the CA, if it could be read. `level` is the mesh's
-/// feature level.
+/// Runs the checks. `authority` describes the CA, if it could be read.
 pub(super) async fn findings(
     cluster: &Cluster,
     namespace: Option<&str>,
     authority: Option<&api::AuthorityResponse>,
-    level: u32,
     now: i64,
 ) -> Vec<Finding> {
     let lifetime = authority.map(|it| i64::from(it.leaf_lifetime_seconds));
@@ -53,31 +49,13 @@ pub(super) async fn findings(
             .retain(|proxy| proxy.node.starts_with(&prefix));
     }
     let mut findings = evaluate(&response, lifetime.unwrap_or_default(), now);
-    findings.push(super::host_rules::evaluate(&response, level));
-    if let Some(failed) = authority.and_then(|it| left_behind(&response, &it.trust_domain)) {
-        findings.retain(|finding| finding.id != failed.id);
-        findings.push(failed);
-    }
+    findings.push(super::host_rules::evaluate(&response));
     if lifetime.is_none() {
         findings.retain(|finding| finding.id != CheckId::CertificatesRenew);
         let reason = "the certificate lifetime is unknown";
         findings.push(Finding::unknown(CheckId::CertificatesRenew, reason));
     }
     findings
-}
-
-/// Fails for the proxies that are too old for a change of the mesh's trust domain.
-fn left_behind(response: &api::ProxiesResponse, trust_domain: &str) -> Option<Finding> {
-    let prefix = format!("spiffe://{trust_domain}/");
-    let is_too_old = |it: &&api::Proxy| (1..TRUST_DOMAIN_LEVEL).contains(&it.older_level);
-    let older = response.proxies.iter().filter(is_too_old);
-    let stranded = older.filter(|it| !it.spiffe_id.starts_with(&prefix));
-    let nodes: Vec<String> = stranded.map(|it| it.node.clone()).collect();
-    let remedy = format!(
-        "the proxy is too old to accept the new trust domain {trust_domain}, so its connections fail; restart the workload with the current sidecar version"
-    );
-    (!nodes.is_empty())
-        .then(|| Finding::from_offenders(CheckId::ProxyFeatureLevel, &nodes, "", &remedy))
 }
 
 fn evaluate(response: &api::ProxiesResponse, lifetime: i64, now: i64) -> Vec<Finding> {
@@ -277,7 +255,7 @@ mod tests {
             node: "shop/old".to_owned(),
             kind: "maille-proxy".to_owned(),
             controller: "c1".to_owned(),
-            older_level: 1,
+            older_level: 5,
             ..Default::default()
         };
         let findings = evaluate(&response(vec![older]), DAY, 0);
@@ -286,7 +264,7 @@ mod tests {
         let [warned] = warned[..] else {
             panic!("{} warnings", warned.len());
         };
-        let label = "shop/old (maille-proxy) at feature level 1: ";
+        let label = "shop/old (maille-proxy) at feature level 5: ";
         assert!(warned.detail.starts_with(label), "{}", warned.detail);
     }
 
@@ -305,21 +283,5 @@ mod tests {
         assert!(is_advised("envoy", MANY_ENVOY_RESOURCES));
         assert!(!is_advised("envoy", MANY_ENVOY_RESOURCES - 1));
         assert!(!is_advised("maille-proxy", MANY_ENVOY_RESOURCES));
-    }
-
-    #[test]
-    fn an_older_proxy_fails_after_a_change_of_the_trust_domain() {
-        let fails = |older_level: u32, trust_domain: &str| {
-            let response = response(vec![api::Proxy {
-                spiffe_id: "spiffe://old/ns/a/sa/b".to_owned(),
-                older_level,
-                ..Default::default()
-            }]);
-            left_behind(&response, trust_domain).is_some_and(|it| it.is_failed())
-        };
-        assert!(!fails(2, "old"));
-        assert!(fails(2, "new"));
-        // Its stream may predate the change, which it has followed.
-        assert!(!fails(3, "new"));
     }
 }

@@ -36,9 +36,6 @@ pub(super) async fn finding(cluster: &Cluster, namespace: Option<&str>) -> Findi
     let (clients, servers) =
         match tokio::try_join!(query(Perspective::Client), query(Perspective::Server)) {
             Ok(responses) => responses,
-            Err(status) if status.code() == tonic::Code::Unimplemented => {
-                return Finding::from_status(ID, &status);
-            }
             Err(status) => return Finding::unknown(ID, status.message()),
         };
     let rows = clients.rows.iter().chain(&servers.rows);

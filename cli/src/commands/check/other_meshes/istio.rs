@@ -1,10 +1,11 @@
 //! What Istio's policies require of a pod. No IO.
 
+use cli_core::kubernetes::objects::{ObjectExt, Service, entry};
+use cli_core::kubernetes::service;
 use cli_core::util::json::ValueExt;
 use serde_json::{Value, json};
 
 use super::requirement::{MeshedPod, Need, RequiredPorts, Requirement};
-use xds_api::network_policy::selects;
 
 /// The default namespace of the policies that apply to the whole mesh.
 const ROOT_NAMESPACE: &str = "istio-system";
@@ -20,7 +21,7 @@ pub(super) struct IstioPolicies {
     /// The mesh configuration of each revision.
     pub(super) mesh_configs: Vec<Value>,
     /// The Services, which a policy can target.
-    pub(super) services: Vec<Value>,
+    pub(super) services: Vec<Service>,
 }
 
 impl IstioPolicies {
@@ -64,26 +65,24 @@ impl IstioPolicies {
         }
         // Maille creates a gateway's pods, so only a policy that singles them out concerns them.
         (is_in_namespace(policy, pod) || self.is_in_root_namespace(policy))
-            && selects(&spec["selector"], pod.labels())
+            && pod.is_selected_by(&spec["selector"])
             && (has_selector(policy) || !pod.is_gateway())
     }
 
     fn is_target(&self, policy: &Value, target: &Value, pod: MeshedPod<'_>) -> bool {
-        let services = self.services.iter().filter(|it| {
-            let selector = &it["spec"]["selector"];
-            is_in_namespace(it, pod)
-                && selector
-                    .as_object()
-                    .is_some_and(|labels| !labels.is_empty())
-                && selects(&json!({"matchLabels": selector}), pod.labels())
-        });
-        let mut services = services.map(|it| &it["metadata"]);
+        let mut services = self
+            .services
+            .iter()
+            .filter(|it| service::selects(it, pod.object));
         // A Service, a pod or a namespace can each choose a waypoint.
-        let users = [&pod.object["metadata"], &pod.namespace["metadata"]];
-        let mut waypoints = services.clone().chain(users).filter_map(|metadata| {
-            let labels = &metadata["labels"];
-            let name = labels[WAYPOINT_LABEL].as_str().filter(|it| *it != "none")?;
-            let namespace = labels[WAYPOINT_NAMESPACE_LABEL].as_str();
+        let users = services
+            .clone()
+            .map(|it| &it.metadata)
+            .chain([&pod.object.metadata]);
+        let users = users.chain(pod.namespace.map(|it| &it.metadata));
+        let mut waypoints = users.filter_map(|metadata| {
+            let name = entry(&metadata.labels, WAYPOINT_LABEL).filter(|it| *it != "none")?;
+            let namespace = entry(&metadata.labels, WAYPOINT_NAMESPACE_LABEL);
             Some((namespace.unwrap_or(pod.namespace_name()), name))
         });
         let (namespace, name) = (
@@ -92,9 +91,9 @@ impl IstioPolicies {
         );
         let is_local = is_in_namespace(policy, pod);
         match target["kind"].text() {
-            "Service" => is_local && services.any(|it| it["name"] == name),
+            "Service" => is_local && services.any(|it| it.name() == name),
             "Gateway" => {
-                (is_local && pod.labels()[GATEWAY_NAME_LABEL] == name)
+                (is_local && pod.object.label(GATEWAY_NAME_LABEL) == Some(name))
                     || waypoints.any(|it| it == (namespace, name))
             }
             "GatewayClass" => self.is_in_root_namespace(policy) && waypoints.next().is_some(),
@@ -112,7 +111,7 @@ impl IstioPolicies {
         let of_workload = oldest(&|it| {
             is_in_namespace(it, pod)
                 && has_selector(it)
-                && selects(&it["spec"]["selector"], pod.labels())
+                && pod.is_selected_by(&it["spec"]["selector"])
         });
         let of_namespace = oldest(&|it| is_in_namespace(it, pod) && !has_selector(it));
         let of_mesh = oldest(&|it| self.is_in_root_namespace(it) && !has_selector(it));

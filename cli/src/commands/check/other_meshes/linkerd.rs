@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use cli_core::kubernetes::objects::ObjectExt;
 use cli_core::util::json::ValueExt;
 use cli_linkerd::input::{ADMIN_PORT, admin_port, default_policy};
 use cli_linkerd::security::{selects_pod, uses_injected_labels};
@@ -41,14 +42,11 @@ impl LinkerdPolicies {
         }
         let mut found = Vec::new();
         // Linkerd enforced nothing on these ports.
-        let skipped = parse_ports(
-            pod.inherited("annotations", SKIPPED_PORTS)
-                .unwrap_or_default(),
-        );
+        let skipped = parse_ports(pod.inherited(SKIPPED_PORTS).unwrap_or_default());
         let applied = AppliedPolicies::new(pod, &self.applied);
         // The admin port has left with Linkerd's proxy, so its Server needs no policy.
         let values = self.values.first().unwrap_or(&Value::Null);
-        let admin = admin_port(pod.inherited("annotations", ADMIN_PORT), values);
+        let admin = admin_port(pod.inherited(ADMIN_PORT), values);
         let mut servers = self.servers_of(pod);
         servers.retain(|(port, _)| *port != u32::from(admin));
         let with_server: Vec<u32> = servers.iter().map(|it| it.0).collect();
@@ -80,14 +78,14 @@ impl LinkerdPolicies {
             ));
         }
         // Unlike `outdated`, this also holds after Linkerd is removed.
-        let own_default = pod.object["metadata"]["annotations"][DEFAULT_INBOUND_POLICY].as_str();
+        let own_default = pod.object.annotation(DEFAULT_INBOUND_POLICY);
         let is_exceeded = own_default.is_some_and(|it| applied.default_exceeds(it.trim()));
         if let Some(need) = self.default_policy(pod).and_then(need_of) {
             let need = if is_exceeded { Need::Fallback } else { need };
             let ports = RequiredPorts::AllExcept(with_server.clone());
             found.push(of_annotation(DEFAULT_INBOUND_POLICY, need, ports));
         }
-        if let Some(list) = pod.inherited("annotations", REQUIRE_IDENTITY_PORTS)
+        if let Some(list) = pod.inherited(REQUIRE_IDENTITY_PORTS)
             && self.default_policy(pod) != Some("audit")
         {
             let mut ports = parse_ports(list);
@@ -104,19 +102,16 @@ impl LinkerdPolicies {
 
     /// Returns each of the pod's ports with the Servers that may have it. Linkerd uses the oldest.
     fn servers_of(&self, pod: MeshedPod<'_>) -> Vec<(u32, &Value)> {
+        let labels = pod.object.labels_json();
         let mut servers = Vec::from_iter(self.servers.iter().filter(|it| {
             it["metadata"]["namespace"] == pod.namespace_name()
-                && selects_pod(
-                    &it["spec"]["podSelector"],
-                    pod.namespace_name(),
-                    pod.labels(),
-                )
+                && selects_pod(&it["spec"]["podSelector"], pod.namespace_name(), &labels)
         }));
         servers
             .sort_by_key(|&it| ["creationTimestamp", "name"].map(|key| it["metadata"][key].text()));
         let (mut found, mut taken) = (Vec::new(), BTreeSet::new());
         for server in servers {
-            let ports = tcp_ports(pod.object, &server["spec"]["port"]);
+            let ports = tcp_ports(&json!(pod.object), &server["spec"]["port"]);
             found.extend(ports.difference(&taken).map(|&port| (port.into(), server)));
             if !uses_injected_labels(&server["spec"]["podSelector"]) {
                 taken.extend(ports);
@@ -128,9 +123,7 @@ impl LinkerdPolicies {
     /// Returns the pod's default policy, or else an installation's, preferring one that denies.
     fn default_policy<'a>(&'a self, pod: MeshedPod<'a>) -> Option<&'a str> {
         let of_clusters = self.values.iter().map(default_policy);
-        let own = pod
-            .inherited("annotations", DEFAULT_INBOUND_POLICY)
-            .map(str::trim);
+        let own = pod.inherited(DEFAULT_INBOUND_POLICY).map(str::trim);
         own.or_else(|| of_clusters.min_by_key(|it| OPEN_POLICIES.contains(it)))
     }
 

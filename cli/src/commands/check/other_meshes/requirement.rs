@@ -2,10 +2,13 @@
 //!
 //! Only the kind of protection and its ports are compared, not the clients that it admits.
 
+use cli_core::kubernetes::objects::{IntOrString, Namespace, ObjectExt, Pod};
 use cli_core::kubernetes::pod;
 use cli_core::util::json::ValueExt;
+use serde::Deserialize;
 use serde_json::Value;
 use xds_api::maille::v1::{PortProtection, WorkloadProtection};
+use xds_api::network_policy::selects;
 
 use crate::commands::check::plaintext::is_skipped;
 use crate::commands::install::GATEWAY_LABEL;
@@ -16,42 +19,41 @@ pub(super) const ACKNOWLEDGED: &str = "maille.dev/acknowledged-policies";
 /// A pod of the mesh.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MeshedPod<'a> {
-    pub(super) object: &'a Value,
-    /// Its Namespace, or null.
-    pub(super) namespace: &'a Value,
+    pub(super) object: &'a Pod,
+    pub(super) namespace: Option<&'a Namespace>,
 }
 
 impl<'a> MeshedPod<'a> {
     pub(super) fn namespace_name(self) -> &'a str {
-        self.object["metadata"]["namespace"].text()
+        self.object.namespace()
     }
 
-    pub(super) fn labels(self) -> &'a Value {
-        &self.object["metadata"]["labels"]
+    pub(super) fn is_selected_by(self, selector: &Value) -> bool {
+        selects(selector, &self.object.labels_json())
     }
 
     pub(super) fn is_gateway(self) -> bool {
-        self.labels().get(GATEWAY_LABEL).is_some()
+        self.object.label(GATEWAY_LABEL).is_some()
     }
 
-    /// Returns an entry of the pod's `annotations` or `labels`, or else of its namespace's.
-    pub(super) fn inherited(self, field: &str, key: &str) -> Option<&'a str> {
-        let mut sources = [self.object, self.namespace].into_iter();
-        sources.find_map(|it| it["metadata"][field][key].as_str())
+    /// Returns the pod's annotation, or else its namespace's.
+    pub(super) fn inherited(self, key: &str) -> Option<&'a str> {
+        self.annotations(key).next()
     }
 
-    /// Resolves the number or the name of a port.
+    fn annotations(self, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+        let of_namespace = self.namespace.and_then(|it| it.annotation(key));
+        self.object.annotation(key).into_iter().chain(of_namespace)
+    }
+
+    /// Resolves the name of a port, or its number, which may be quoted.
     pub(super) fn port(self, port: &Value) -> Option<u32> {
-        let mut declared = pod::containers(self.object).flat_map(|it| it["ports"].items());
-        let named = declared.find(|it| port.is_string() && it["name"] == *port);
-        let port = named.map_or(port, |it| &it["containerPort"]);
-        let number = port.as_u64().or_else(|| port.text().parse().ok());
-        number?.try_into().ok()
+        let resolved = pod::resolve_port(self.object, &IntOrString::deserialize(port).ok()?);
+        resolved.or_else(|| port.text().parse().ok())
     }
 
     pub(super) fn acknowledges(self, policy: &str) -> bool {
-        let lists = [self.object, self.namespace].into_iter();
-        let lists = lists.map(|it| it["metadata"]["annotations"][ACKNOWLEDGED].text());
+        let lists = self.annotations(ACKNOWLEDGED);
         let mut names = lists.flat_map(|list| list.split(','));
         names.any(|name| name.trim() == policy)
     }
@@ -145,7 +147,7 @@ pub(super) struct Requirement {
 impl Requirement {
     /// Creates the requirement of a resource, which is named `<kind>/<namespace>/<name>`.
     pub(super) fn of(kind: &str, resource: &Value, need: Need, ports: RequiredPorts) -> Self {
-        let policy = format!("{kind}/{}", pod::name(resource));
+        let policy = format!("{kind}/{}", resource.qualified_name());
         Self {
             policy,
             need,
@@ -170,7 +172,7 @@ impl Requirement {
         if self.need == Need::Egress {
             return protection.denies_egress;
         }
-        let is_proxied = |port: u32| !is_skipped(pod.object, port.into());
+        let is_proxied = |port: u32| !is_skipped(pod.object, port);
         let mut proxied = protection.ports.iter().filter(|it| is_proxied(it.port));
         let entry = |number: u32| protection.ports.iter().find(|it| it.port == number);
         match &self.ports {

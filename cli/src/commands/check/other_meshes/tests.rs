@@ -8,6 +8,7 @@ use xds_api::other_meshes::linkerd::{DEFAULT_INBOUND_POLICY, REQUIRE_IDENTITY_PO
 
 use super::*;
 use crate::commands::check::Verdict;
+use crate::commands::check::testing::typed;
 
 /// A cluster with the pod `shop/web-1`, whose port `http` is 8080.
 struct Scenario {
@@ -31,7 +32,7 @@ impl Scenario {
                 "AuthorizationPolicy" => istio.authorization.push(object),
                 "PeerAuthentication" => istio.peer.push(object),
                 "RequestAuthentication" => istio.request.push(object),
-                "Service" => istio.services.push(object),
+                "Service" => istio.services.push(typed(&object)),
                 _ => istio.mesh_configs.push(spec),
             }
         }
@@ -48,7 +49,7 @@ impl Scenario {
     }
 
     fn finding(&self, protections: &Protections) -> Finding {
-        let (pods, namespaces) = ([self.pod.clone()], [self.namespace.clone()]);
+        let (pods, namespaces) = ([typed(&self.pod)], [typed(&self.namespace)]);
         evaluate(
             &select(&self.policies, &pods, &namespaces),
             protections,

@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cli_core::kubernetes::pod;
 use cli_core::util::json::ValueExt;
 use cli_linkerd::output::{GENERATED_LABEL, TRANSLATION_HASH};
 use cli_linkerd::security::server_policy_name;
@@ -15,7 +14,6 @@ use controller_model::kinds::authorization_policy::{
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
-use xds_api::network_policy::selects;
 use xds_api::other_meshes::linkerd::OPEN_POLICIES;
 
 use super::requirement::{MeshedPod, Need};
@@ -29,13 +27,13 @@ pub(super) fn outdated_policies(applied: &[Value], current: &[Value]) -> Vec<(Va
     let namespaces: BTreeSet<_> = enforced
         .map(|it| it["metadata"]["namespace"].text())
         .collect();
-    let mut applied: BTreeMap<_, _> = applied.iter().map(|it| (pod::name(it), it)).collect();
+    let mut applied: BTreeMap<_, _> = applied.iter().map(|it| (it.qualified_name(), it)).collect();
     let mut outdated = Vec::new();
     for new in current
         .iter()
         .filter(|it| it["kind"] == "AuthorizationPolicy")
     {
-        let old = applied.remove(&pod::name(new));
+        let old = applied.remove(&new.qualified_name());
         let is_current = |old: &Value| {
             hash(old) == hash(new) && (old["spec"]["audit"] != true || new["spec"]["audit"] == true)
         };
@@ -61,7 +59,7 @@ pub(super) fn outdated_policies(applied: &[Value], current: &[Value]) -> Vec<(Va
 pub(super) fn covers(policy: &Value, pod: MeshedPod<'_>) -> bool {
     policy["metadata"]["namespace"] == pod.namespace_name()
         && policy["spec"]["targetRef"].is_null()
-        && selects(&policy["spec"]["selector"], pod.labels())
+        && pod.is_selected_by(&policy["spec"]["selector"])
 }
 
 /// Maille's enforced AuthorizationPolicies that [cover](covers) a pod.

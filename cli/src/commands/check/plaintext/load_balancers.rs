@@ -1,11 +1,15 @@
 //! Finds the Services whose pods a load balancer calls directly. Such a Service can have the type
 //! ClusterIP.
 
-use cli_core::kubernetes::Kubernetes;
+use cli_core::kubernetes::objects::{
+    Ingress, IngressClass, IntOrString, ObjectExt, Service, ServicePort,
+};
+use cli_core::kubernetes::{Kubernetes, service};
 use cli_core::util::json::ValueExt;
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::Value;
 
-use super::{CalledPort, GATEWAY_LABEL};
+use super::{CalledPort, is_gateway};
 use crate::commands::check::one_line;
 
 /// The controllers of Ingresses and Gateways whose proxies cannot have a sidecar. Those of AWS ALB
@@ -22,52 +26,55 @@ const UNMESHED_CONTROLLERS: [&str; 5] = [
 struct Backend {
     namespace: String,
     name: String,
-    /// A number or a name. Null selects all ports.
-    port: Value,
-    /// The field of a Service port that a number refers to.
-    number_field: &'static str,
+    /// `None` selects all ports.
+    port: Option<IntOrString>,
+    /// Whether a number refers to a Service port's `targetPort`.
+    is_target_port: bool,
 }
 
 impl Backend {
-    fn new(referrer: &Value, service: &Value, port: &Value) -> Backend {
-        let namespace = service
-            .get("namespace")
-            .unwrap_or(&referrer["metadata"]["namespace"]);
+    fn new(namespace: &str, name: &str, port: Option<IntOrString>) -> Backend {
         Backend {
-            namespace: namespace.text().to_owned(),
-            name: service["name"].text().to_owned(),
-            port: port.clone(),
-            number_field: "port",
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+            port,
+            is_target_port: false,
         }
     }
 
-    /// A gateway's listeners are exempt from strict mTLS.
-    fn resolve(&self, services: &[Value]) -> Vec<CalledPort> {
-        let found = services.iter().find(|it| {
-            it["metadata"]["name"] == self.name && it["metadata"]["namespace"] == self.namespace
-        });
-        let Some(service) = found.filter(|it| it["spec"]["selector"][GATEWAY_LABEL].is_null())
-        else {
+    /// Reads a custom resource's reference to a Service.
+    fn from_json(referrer: &Value, service: &Value, port: &Value) -> Backend {
+        let namespace = service
+            .get("namespace")
+            .unwrap_or(&referrer["metadata"]["namespace"]);
+        let port = IntOrString::deserialize(port).ok();
+        Backend::new(namespace.text(), service["name"].text(), port)
+    }
+
+    fn resolve(&self, services: &[Service]) -> Vec<CalledPort> {
+        let is_named = |it: &&Service| it.name() == self.name && it.namespace() == self.namespace;
+        let Some(service) = services.iter().find(is_named).filter(|it| !is_gateway(it)) else {
             return Vec::new();
         };
-        let ports = service["spec"]["ports"].items().filter(|it| {
-            self.port.is_null() || it[self.number_field] == self.port || it["name"] == self.port
-        });
-        let called = |port: &Value| {
-            CalledPort::new(
-                &service["metadata"],
-                port["port"].as_u64()?,
-                "by a load balancer",
-            )
-        };
-        ports.filter_map(called).collect()
+        let ports = service::ports(service).filter(|port| self.selects(port));
+        let calls = ports.map(|port| CalledPort::new(service, port, "by a load balancer"));
+        calls.collect()
+    }
+
+    fn selects(&self, port: &ServicePort) -> bool {
+        match &self.port {
+            None => true,
+            Some(_) if self.is_target_port && port.target_port == self.port => true,
+            Some(IntOrString::Int(_)) if self.is_target_port => false,
+            Some(reference) => service::is_port(port, reference),
+        }
     }
 }
 
 /// Returns the called ports, and the error if a kind could not be listed.
 pub(super) async fn called_ports(
     kubernetes: &Kubernetes,
-    services: &[Value],
+    services: &[Service],
 ) -> (Vec<CalledPort>, Option<String>) {
     let mut gap = None;
     let mut list = async |group: &str, resource: &str| {
@@ -81,12 +88,8 @@ pub(super) async fn called_ports(
     for group in ["elbv2.k8s.aws/v1beta1", "eks.amazonaws.com/v1"] {
         for binding in list(group, "targetgroupbindings").await {
             let service = &binding["spec"]["serviceRef"];
-            backends.push(Backend::new(&binding, service, &service["port"]));
+            backends.push(Backend::from_json(&binding, service, &service["port"]));
         }
-    }
-    let classes = list("networking.k8s.io/v1", "ingressclasses").await;
-    for ingress in list("networking.k8s.io/v1", "ingresses").await {
-        backends.extend(ingress_backends(&ingress, &classes));
     }
     for resource in ["httproutes", "grpcroutes"] {
         let routes = list("gateway.networking.k8s.io/v1", resource).await;
@@ -94,6 +97,15 @@ pub(super) async fn called_ports(
     }
     let routes = list("route.openshift.io/v1", "routes").await;
     backends.extend(routes.iter().flat_map(openshift_backends));
+    let classes = kubernetes.list_in::<IngressClass>(None).await;
+    let ingresses = kubernetes.list_in::<Ingress>(None).await;
+    for ingress in ingresses.iter().flatten() {
+        backends.extend(ingress_backends(
+            ingress,
+            classes.as_deref().unwrap_or_default(),
+        ));
+    }
+    let gap = gap.or(ingresses.err().or(classes.err()).as_ref().map(one_line));
     (
         backends
             .iter()
@@ -105,46 +117,38 @@ pub(super) async fn called_ports(
 
 /// GKE records a Service's network endpoint groups by port, whether an Ingress, a Gateway or the
 /// user requested them.
-fn endpoint_groups(service: &Value) -> Vec<Backend> {
-    let metadata = &service["metadata"];
-    let status = metadata["annotations"]["cloud.google.com/neg-status"].text();
+fn endpoint_groups(service: &Service) -> Vec<Backend> {
+    let status = service
+        .annotation("cloud.google.com/neg-status")
+        .unwrap_or_default();
     let status: Value = serde_json::from_str(status).unwrap_or_default();
     let groups = status["network_endpoint_groups"]
         .as_object()
         .into_iter()
         .flatten();
-    let ports = groups.filter_map(|(port, _)| port.parse::<u16>().ok());
+    let ports = groups.filter_map(|(port, _)| port.parse().ok().map(IntOrString::Int));
     ports
-        .map(|port| Backend::new(service, metadata, &json!(port)))
+        .map(|port| Backend::new(service.namespace(), service.name(), Some(port)))
         .collect()
 }
 
-fn ingress_backends(ingress: &Value, classes: &[Value]) -> Vec<Backend> {
-    let spec = &ingress["spec"];
-    let annotated = &ingress["metadata"]["annotations"]["kubernetes.io/ingress.class"];
-    let class_name = spec.get("ingressClassName").unwrap_or(annotated);
-    let class = classes.iter().find(|it| {
-        let default = &it["metadata"]["annotations"]["ingressclass.kubernetes.io/is-default-class"];
-        it["metadata"]["name"] == *class_name || (class_name.is_null() && default == "true")
+fn ingress_backends(ingress: &Ingress, classes: &[IngressClass]) -> Vec<Backend> {
+    let class_name = ingress
+        .spec
+        .as_ref()
+        .and_then(|it| it.ingress_class_name.as_deref());
+    let class_name = class_name.or(ingress.annotation("kubernetes.io/ingress.class"));
+    let class = classes.iter().find(|it| match class_name {
+        Some(name) => it.name() == name,
+        None => it.annotation("ingressclass.kubernetes.io/is-default-class") == Some("true"),
     });
     // Azure's annotation has the name of the controller.
-    let controller = class.map_or(class_name, |it| &it["spec"]["controller"]);
-    if !UNMESHED_CONTROLLERS.contains(&controller.text()) {
+    let controller = class.map_or(class_name, |it| it.spec.as_ref()?.controller.as_deref());
+    if !UNMESHED_CONTROLLERS.contains(&controller.unwrap_or_default()) {
         return Vec::new();
     }
-    let paths = spec["rules"]
-        .items()
-        .flat_map(|rule| rule["http"]["paths"].items());
-    let backends = paths
-        .map(|path| &path["backend"])
-        .chain([&spec["defaultBackend"]]);
-    let backends = backends.filter_map(|backend| {
-        let service = backend.get("service")?;
-        let port = service["port"]
-            .get("number")
-            .or(service["port"].get("name"))?;
-        Some(Backend::new(ingress, service, port))
-    });
+    let backends = service::ingress_backends(ingress);
+    let backends = backends.map(|(name, port)| Backend::new(ingress.namespace(), name, Some(port)));
     backends.collect()
 }
 
@@ -158,7 +162,7 @@ fn route_backends(route: &Value) -> Vec<Backend> {
         .flat_map(|rule| rule["backendRefs"].items());
     let services = backends.filter(|it| it["kind"] == "Service");
     services
-        .map(|it| Backend::new(route, it, &it["port"]))
+        .map(|it| Backend::from_json(route, it, &it["port"]))
         .collect()
 }
 
@@ -166,8 +170,8 @@ fn openshift_backends(route: &Value) -> Vec<Backend> {
     let spec = &route["spec"];
     let services = spec["alternateBackends"].items().chain([&spec["to"]]);
     let backends = services.map(|service| Backend {
-        number_field: "targetPort",
-        ..Backend::new(route, service, &spec["port"]["targetPort"])
+        is_target_port: true,
+        ..Backend::from_json(route, service, &spec["port"]["targetPort"])
     });
     backends.collect()
 }

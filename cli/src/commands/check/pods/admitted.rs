@@ -2,47 +2,125 @@
 //! Security level. Such pods never exist, so no check of pods can see them.
 
 use cli_core::failure::Outcome;
-use cli_core::kubernetes::Kubernetes;
-use cli_core::kubernetes::pod;
-use cli_core::util::json::ValueExt;
-use serde_json::Value;
+use cli_core::kubernetes::objects::{
+    DaemonSet, Event, Job, ObjectExt, ObjectMeta, Pod, PodTemplateSpec, ReplicaSet, StatefulSet,
+};
+use cli_core::kubernetes::{Kubernetes, path};
 
 use super::InjectionPolicy;
 use crate::commands::check::{CheckId, Finding};
 
-/// The kinds that create pods, as API group and resource. A Deployment does so by a ReplicaSet.
-const OWNERS: [(&str, &str); 4] = [
-    ("/apis/apps/v1", "replicasets"),
-    ("/apis/apps/v1", "statefulsets"),
-    ("/apis/apps/v1", "daemonsets"),
-    ("/apis/batch/v1", "jobs"),
-];
-/// Their controllers record each rejected pod as such an event.
-const FAILED_CREATE: &str = "events?fieldSelector=reason%3DFailedCreate";
+/// The reason of the event with which an owner's controller records each rejected pod.
+const FAILED_CREATE: &str = "FailedCreate";
+
+/// An object that has fewer pods than it should.
+struct PodOwner {
+    kind: &'static str,
+    /// Its pod template, with the owner's name, namespace and UID.
+    pod: Pod,
+    /// The rejection in its conditions. Unlike an event, that does not expire.
+    rejection: Option<String>,
+}
+
+impl PodOwner {
+    fn new(kind: &'static str, owner: ObjectMeta, template: PodTemplateSpec) -> PodOwner {
+        let metadata = ObjectMeta {
+            name: owner.name,
+            namespace: owner.namespace,
+            uid: owner.uid,
+            ..template.metadata.unwrap_or_default()
+        };
+        let pod = Pod {
+            metadata,
+            spec: template.spec,
+            status: None,
+        };
+        PodOwner {
+            kind,
+            pod,
+            rejection: None,
+        }
+    }
+
+    /// A Deployment creates its pods by a ReplicaSet.
+    fn of_replica_set(set: ReplicaSet) -> Option<PodOwner> {
+        let spec = set.spec?;
+        let status = set.status.unwrap_or_default();
+        let mut conditions = status.conditions.into_iter().flatten();
+        let failed = conditions.find(|it| it.reason.as_deref() == Some(FAILED_CREATE));
+        (status.replicas < spec.replicas?).then(|| PodOwner {
+            rejection: failed.and_then(|condition| condition.message),
+            ..PodOwner::new(
+                "replicaset",
+                set.metadata,
+                spec.template.unwrap_or_default(),
+            )
+        })
+    }
+
+    fn of_stateful_set(set: StatefulSet) -> Option<PodOwner> {
+        let spec = set.spec?;
+        (set.status.unwrap_or_default().replicas < spec.replicas?)
+            .then(|| PodOwner::new("statefulset", set.metadata, spec.template))
+    }
+
+    fn of_daemon_set(set: DaemonSet) -> Option<PodOwner> {
+        let spec = set.spec?;
+        let status = set.status?;
+        (status.current_number_scheduled < status.desired_number_scheduled)
+            .then(|| PodOwner::new("daemonset", set.metadata, spec.template))
+    }
+
+    fn of_job(job: Job) -> Option<PodOwner> {
+        let spec = job.spec?;
+        let status = job.status.unwrap_or_default();
+        // A Job has a true condition once it is suspended, complete or failed.
+        let is_stopped = status
+            .conditions
+            .iter()
+            .flatten()
+            .any(|it| it.status == "True");
+        let remaining = spec.completions.unwrap_or(1) - status.succeeded.unwrap_or(0);
+        (!is_stopped && status.active.unwrap_or(0) < remaining.min(spec.parallelism?))
+            .then(|| PodOwner::new("job", job.metadata, spec.template))
+    }
+
+    /// Returns why its last pod was rejected.
+    fn last_rejection<'a>(&'a self, events: &'a [Event]) -> Option<&'a String> {
+        let related = events
+            .iter()
+            .filter(|it| it.involved_object.uid == self.pod.metadata.uid);
+        let latest = related.max_by_key(|event| event.last_timestamp.as_ref());
+        self.rejection.as_ref().or_else(|| latest?.message.as_ref())
+    }
+}
 
 pub(super) async fn finding(
     kubernetes: &Kubernetes,
     injection: &InjectionPolicy<'_>,
 ) -> Outcome<Finding> {
-    let mut lacking = Vec::new();
-    for (group, resource) in OWNERS {
-        let mut owners = kubernetes.list(&injection.path(group, resource)).await?;
-        owners.retain(|owner| {
-            let namespace = &owner["metadata"]["namespace"];
-            lacks_pods(resource, owner)
-                && injection.should_inject(namespace, &owner["spec"]["template"])
-        });
-        lacking.extend(owners.into_iter().map(|owner| (resource, owner)));
-    }
+    let only = injection.only;
+    let mut owners = Vec::new();
+    let sets = kubernetes.list_in(only).await?;
+    owners.extend(sets.into_iter().filter_map(PodOwner::of_replica_set));
+    let sets = kubernetes.list_in(only).await?;
+    owners.extend(sets.into_iter().filter_map(PodOwner::of_stateful_set));
+    let sets = kubernetes.list_in(only).await?;
+    owners.extend(sets.into_iter().filter_map(PodOwner::of_daemon_set));
+    let jobs = kubernetes.list_in(only).await?;
+    owners.extend(jobs.into_iter().filter_map(PodOwner::of_job));
+    owners.retain(|owner| injection.should_inject(&owner.pod));
     let mut events = Vec::new();
-    if !lacking.is_empty() {
-        let path = injection.path("/api/v1", FAILED_CREATE);
-        events = kubernetes.list(&path).await?;
+    if !owners.is_empty() {
+        let resource = format!("events?fieldSelector=reason%3D{FAILED_CREATE}");
+        events = kubernetes
+            .list_as(&path("/api/v1", only, &resource))
+            .await?;
     }
-    let rejected = lacking.iter().filter_map(|(resource, owner)| {
-        let reason = rejection(owner, &events)?;
-        let kind = resource.trim_end_matches('s');
-        Some(format!("{kind} {} ({reason})", pod::name(owner)))
+    let rejected = owners.iter().filter_map(|owner| {
+        let reason = owner.last_rejection(&events)?;
+        let name = owner.pod.qualified_name();
+        Some(format!("{} {name} ({reason})", owner.kind))
     });
     Ok(Finding::from_offenders(
         CheckId::PodsAdmitted,
@@ -54,49 +132,24 @@ pub(super) async fn finding(
     ))
 }
 
-fn lacks_pods(resource: &str, owner: &Value) -> bool {
-    let (spec, status) = (&owner["spec"], &owner["status"]);
-    let count = |value: &Value| value.as_u64().unwrap_or_default();
-    match resource {
-        "daemonsets" => {
-            count(&status["currentNumberScheduled"]) < count(&status["desiredNumberScheduled"])
-        }
-        "jobs" => {
-            // A Job has a true condition once it is suspended, complete or failed.
-            let is_stopped = conditions(owner).any(|condition| condition["status"] == "True");
-            let remaining = spec["completions"].as_u64().unwrap_or(1);
-            let remaining = remaining.saturating_sub(count(&status["succeeded"]));
-            !is_stopped && count(&status["active"]) < remaining.min(count(&spec["parallelism"]))
-        }
-        _ => count(&status["replicas"]) < count(&spec["replicas"]),
-    }
-}
-
-/// Returns why the owner's last pod was rejected. Events expire, so a condition comes first.
-fn rejection<'a>(owner: &'a Value, events: &'a [Value]) -> Option<&'a str> {
-    let condition = conditions(owner).find(|condition| condition["reason"] == "FailedCreate");
-    let uid = &owner["metadata"]["uid"];
-    let related = events.iter();
-    let related = related.filter(|event| event["involvedObject"]["uid"] == *uid);
-    let latest = related.max_by_key(|event| event["lastTimestamp"].as_str());
-    condition.or(latest)?["message"].as_str()
-}
-
-fn conditions(owner: &Value) -> impl Iterator<Item = &Value> {
-    owner["status"]["conditions"].items()
-}
-
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+    use crate::commands::check::testing::typed;
 
     #[test]
     fn only_owners_with_too_few_pods_are_examined() {
         let check = |resource: &str, spec: Value, status: Value, expected: bool| {
             let owner = json!({"spec": spec, "status": status});
-            assert_eq!(lacks_pods(resource, &owner), expected, "{owner}");
+            let lacking = match resource {
+                "replicasets" => PodOwner::of_replica_set(typed(&owner)),
+                "statefulsets" => PodOwner::of_stateful_set(typed(&owner)),
+                "daemonsets" => PodOwner::of_daemon_set(typed(&owner)),
+                _ => PodOwner::of_job(typed(&owner)),
+            };
+            assert_eq!(lacking.is_some(), expected, "{owner}");
         };
         let replicas = |count: u64| json!({"replicas": count});
         check("replicasets", replicas(2), replicas(1), true);

@@ -1,14 +1,13 @@
 //! Checks of the pods that the node daemon meshes.
 
-use cli_core::cluster::Cluster;
+use cli_core::kubernetes::objects::{Namespace, ObjectExt, Pod, find_named};
 use cli_core::kubernetes::{Kubernetes, pod};
-use cli_core::util::json::ValueExt;
 use serde_json::Value;
 use xds_api::enrolment::{
     DAEMON_NAME, ERROR_ANNOTATION, GATE_CONTAINER, LOWERED_REQUESTS_ANNOTATION, MODE_LABEL,
     NODE_MODE, OOM_KILL_ANNOTATION, PLAINTEXT_ANNOTATION, RULES_LOST_ANNOTATION,
 };
-use xds_api::maille::v1::{Enrolment, StatusRequest};
+use xds_api::maille::v1::Enrolment;
 
 use super::{INJECT_KEY, inject_mode};
 use crate::commands::check::{CheckId, Finding};
@@ -16,18 +15,17 @@ use crate::commands::check::{CheckId, Finding};
 /// `settings` is the controllers' `injection` section.
 pub(super) async fn findings(
     kubernetes: &Kubernetes,
-    cluster: Option<&Cluster>,
     settings: &Value,
-    namespaces: &[Value],
-    pods: &[Value],
+    namespaces: &[Namespace],
+    pods: &[Pod],
 ) -> [Finding; 5] {
-    let is_relevant = |it: &&Value| pod::enrolment(it).is_some() || is_selected(it, namespaces);
-    let pods: Vec<&Value> = pods.iter().filter(is_relevant).collect();
+    let is_relevant = |it: &&Pod| pod::enrolment(it).is_some() || is_selected(it, namespaces);
+    let pods: Vec<&Pod> = pods.iter().filter(is_relevant).collect();
     let daemons = match settings["nodeDaemon"]["namespace"].as_str() {
         Some(namespace) if !pods.is_empty() => {
             let selector = format!("labelSelector=app.kubernetes.io%2Fname%3D{DAEMON_NAME}");
             let path = format!("/api/v1/namespaces/{namespace}/pods?{selector}");
-            kubernetes.list(&path).await.map(Some)
+            kubernetes.list_as::<Pod>(&path).await.map(Some)
         }
         _ => Ok(None),
     };
@@ -39,43 +37,44 @@ pub(super) async fn findings(
     [
         Finding::from_result(CheckId::PodsEnrolled, enrolled),
         incomplete(&pods),
-        lost_rules(&pods, cluster).await,
+        lost_rules(&pods),
         oom_kills(&pods),
         lowered,
     ]
 }
 
-fn is_selected(object: &Value, namespaces: &[Value]) -> bool {
-    // As an annotation, it is a mistake that must be reported.
-    let has_label = |it: &Value| {
-        ["labels", "annotations"]
-            .iter()
-            .any(|field| it["metadata"][field][MODE_LABEL] == NODE_MODE)
-    };
-    let is_own = |it: &&Value| it["metadata"]["name"] == object["metadata"]["namespace"];
-    let has_sidecar = pod::containers(object).any(|it| it["name"] == "maille-proxy");
+/// Returns whether an object has the label of the node mode. As an annotation, it is a mistake that
+/// must be reported.
+fn has_label(object: &impl ObjectExt) -> bool {
+    [object.label(MODE_LABEL), object.annotation(MODE_LABEL)].contains(&Some(NODE_MODE))
+}
+
+fn is_selected(object: &Pod, namespaces: &[Namespace]) -> bool {
+    let has_sidecar = pod::containers(object).any(|it| it.name == "maille-proxy");
     let is_chosen = match inject_mode(object, &[INJECT_KEY]) {
         Some("disabled") => false,
         Some(_) => has_label(object),
-        None => has_label(object) || namespaces.iter().find(is_own).is_some_and(has_label),
+        None => {
+            has_label(object) || find_named(namespaces, object.namespace()).is_some_and(has_label)
+        }
     };
     is_chosen && !has_sidecar && pod::can_have_sidecar(object)
 }
 
 /// `daemons` is `None` if the node mode is not enabled.
-fn unenrolled(pods: &[&Value], namespaces: &[Value], daemons: Option<&[Value]>) -> Finding {
-    let reason = |it: &Value| {
+fn unenrolled(pods: &[&Pod], namespaces: &[Namespace], daemons: Option<&[Pod]>) -> Finding {
+    let reason = |it: &Pod| {
         let Some(daemons) = daemons else {
             return Some("node.enabled is not set in the chart maille".to_owned());
         };
-        let node = it["spec"]["nodeName"].as_str()?;
+        let node = pod::node_name(it)?;
         if !daemons
             .iter()
-            .any(|daemon| daemon["spec"]["nodeName"] == node && pod::is_ready(daemon))
+            .any(|daemon| pod::node_name(daemon) == Some(node) && pod::is_ready(daemon))
         {
             return Some(format!("no node daemon is ready on {node}"));
         }
-        if let Some(error) = it["metadata"]["annotations"][ERROR_ANNOTATION].as_str() {
+        if let Some(error) = it.annotation(ERROR_ANNOTATION) {
             return Some(error.to_owned());
         }
         let step = pod::enrolment(it);
@@ -91,14 +90,14 @@ fn unenrolled(pods: &[&Value], namespaces: &[Value], daemons: Option<&[Value]>) 
     )
 }
 
-fn incomplete(pods: &[&Value]) -> Finding {
-    let reason = |it: &Value| {
+fn incomplete(pods: &[&Pod]) -> Finding {
+    let reason = |it: &Pod| {
         pod::enrolment(it).filter(|step| *step == Enrolment::Enrolled)?;
-        let count = it["metadata"]["annotations"][PLAINTEXT_ANNOTATION].text();
+        let count = it.annotation(PLAINTEXT_ANNOTATION).unwrap_or_default();
         if !count.is_empty() {
             return Some(format!("plaintext connections: {count}"));
         }
-        let has_gate = pod::containers(it).any(|container| container["name"] == GATE_CONTAINER);
+        let has_gate = pod::containers(it).any(|container| container.name == GATE_CONTAINER);
         (!has_gate).then(|| "can start before its proxy after a reboot".to_owned())
     };
     Finding::from_offenders(
@@ -110,35 +109,21 @@ fn incomplete(pods: &[&Value]) -> Finding {
     .or_warning()
 }
 
-async fn lost_rules(pods: &[&Value], cluster: Option<&Cluster>) -> Finding {
-    let reason = |it: &Value| {
-        let time = it["metadata"]["annotations"][RULES_LOST_ANNOTATION].as_str()?;
+fn lost_rules(pods: &[&Pod]) -> Finding {
+    let reason = |it: &Pod| {
+        let time = it.annotation(RULES_LOST_ANNOTATION)?;
         Some(format!("at {time}"))
     };
-    let finding = Finding::from_offenders(
+    Finding::from_offenders(
         CheckId::NodeRulesIntact,
         &offenders(pods, reason),
         "no enrolled pod has recently lost its rules",
         "a program changed or removed the redirection rules, so traffic could bypass all policies until the node daemon restored them; look for a container with NET_ADMIN that resets the pod's firewall",
-    );
-    let Some(cluster) = cluster.filter(|_| finding.is_failed()) else {
-        return finding;
-    };
-    let status = cluster.call(async |mut client| client.status(StatusRequest {}).await);
-    match status.await {
-        Ok(status) => finding.or_warning_until_finalized(status.get_ref().feature_level),
-        Err(_) => finding,
-    }
+    )
 }
 
-fn oom_kills(pods: &[&Value]) -> Finding {
-    let reason = |it: &Value| {
-        Some(
-            it["metadata"]["annotations"][OOM_KILL_ANNOTATION]
-                .as_str()?
-                .to_owned(),
-        )
-    };
+fn oom_kills(pods: &[&Pod]) -> Finding {
+    let reason = |it: &Pod| it.annotation(OOM_KILL_ANNOTATION).map(str::to_owned);
     Finding::from_offenders(
         CheckId::NodeProxiesFit,
         &offenders(pods, reason),
@@ -148,11 +133,12 @@ fn oom_kills(pods: &[&Value]) -> Finding {
     .or_warning()
 }
 
-fn lowered_requests(daemons: &[Value]) -> Finding {
-    let reason = |it: &Value| {
-        let lowered = it["metadata"]["annotations"][LOWERED_REQUESTS_ANNOTATION].as_str()?;
-        it["metadata"]["deletionTimestamp"]
-            .is_null()
+fn lowered_requests(daemons: &[Pod]) -> Finding {
+    let reason = |it: &Pod| {
+        let lowered = it.annotation(LOWERED_REQUESTS_ANNOTATION)?;
+        it.metadata
+            .deletion_timestamp
+            .is_none()
             .then(|| lowered.to_owned())
     };
     Finding::from_offenders(
@@ -164,7 +150,7 @@ fn lowered_requests(daemons: &[Value]) -> Finding {
     .or_warning()
 }
 
-fn offenders(pods: &[&Value], reason: impl Fn(&Value) -> Option<String>) -> Vec<String> {
-    let describe = |it: &&Value| Some(format!("{} ({})", pod::name(it), reason(it)?));
+fn offenders(pods: &[&Pod], reason: impl Fn(&Pod) -> Option<String>) -> Vec<String> {
+    let describe = |it: &&Pod| Some(format!("{} ({})", it.qualified_name(), reason(it)?));
     pods.iter().filter_map(describe).collect()
 }

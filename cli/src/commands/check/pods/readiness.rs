@@ -1,10 +1,9 @@
 //! Tells a sidecar that cannot start from one that has not started yet.
 
+use cli_core::kubernetes::objects::{ContainerStatus, ObjectExt, Pod};
 use cli_core::kubernetes::pod::{self, condition, container_statuses};
 use cli_core::printer::pluralize;
-use cli_core::util::json::ValueExt;
 use jiff::{SignedDuration, Timestamp};
-use serde_json::Value;
 
 use crate::commands::check::{CheckId, Finding};
 
@@ -23,11 +22,11 @@ enum SidecarState {
     Failing,
 }
 
-pub(super) fn finding(meshed: &[&Value], now: Timestamp) -> Finding {
+pub(super) fn finding(meshed: &[&Pod], now: Timestamp) -> Finding {
     let pods = Vec::from_iter(meshed.iter().filter(|one| pod::enrolment(one).is_none()));
     let names = |wanted: SidecarState| {
         let matching = pods.iter().filter(|one| state(one, now) == wanted);
-        Vec::from_iter(matching.map(|one| pod::name(one)))
+        Vec::from_iter(matching.map(|one| one.qualified_name()))
     };
     let mut good = format!("{} with sidecars", pluralize(pods.len(), "pod", "pods"));
     if let starting @ 1.. = names(SidecarState::Starting).len() {
@@ -48,38 +47,31 @@ pub(super) fn finding(meshed: &[&Value], now: Timestamp) -> Finding {
 }
 
 /// Returns whether a pod has only recently got its node, and does not run yet.
-pub(super) fn is_starting(pod: &Value, now: Timestamp) -> bool {
-    let scheduled = condition(pod, "PodScheduled").unwrap_or(&Value::Null);
-    pod["status"]["phase"] == "Pending"
-        && !has_elapsed(&scheduled["lastTransitionTime"], START_TIMEOUT, now)
+pub(super) fn is_starting(pod: &Pod, now: Timestamp) -> bool {
+    let scheduled = condition(pod, "PodScheduled").and_then(|it| it.last_transition_time.as_ref());
+    pod::phase(pod) == Some("Pending")
+        && scheduled.is_none_or(|since| now.duration_since(since.0) <= START_TIMEOUT)
 }
 
-fn has_elapsed(since: &Value, timeout: SignedDuration, now: Timestamp) -> bool {
-    let since = since.text().parse::<Timestamp>();
-    since.is_ok_and(|since| now.duration_since(since) > timeout)
-}
-
-fn state(pod: &Value, now: Timestamp) -> SidecarState {
-    let is_proxy_ready =
-        |status: &Value| status["name"] == "maille-proxy" && status["ready"] == true;
+fn state(pod: &Pod, now: Timestamp) -> SidecarState {
+    let is_proxy_ready = |status: &ContainerStatus| status.name == "maille-proxy" && status.ready;
     if pod::is_ready(pod) || container_statuses(pod).any(is_proxy_ready) {
         return SidecarState::Ready;
     }
     let mut is_busy = false;
-    for status in container_statuses(pod).filter(|status| status["ready"] != true) {
-        let state = &status["state"];
-        let has_error = match state["waiting"]["reason"].as_str() {
-            Some(reason) => !["PodInitializing", "ContainerCreating"].contains(&reason),
-            None => state["terminated"]["exitCode"].as_i64().unwrap_or(0) != 0,
-        };
-        let is_late = has_elapsed(&state["running"]["startedAt"], READY_TIMEOUT, now);
-        let has_restarted = status["restartCount"].as_u64() > Some(0);
-        if status["name"].text().starts_with("maille-") && (has_error || is_late || has_restarted) {
+    for status in container_statuses(pod).filter(|status| !status.ready) {
+        let state = status.state.clone().unwrap_or_default();
+        let has_error = pod::start_error(status).is_some()
+            || state.terminated.is_some_and(|exit| exit.exit_code != 0);
+        let started = pod::running_since(status);
+        let is_late = started.is_some_and(|since| now.duration_since(since) > READY_TIMEOUT);
+        let has_restarted = status.restart_count > 0;
+        if status.name.starts_with("maille-") && (has_error || is_late || has_restarted) {
             return SidecarState::Failing;
         }
-        is_busy |= has_error || state["running"].is_object();
+        is_busy |= has_error || state.running.is_some();
     }
-    if is_busy || pod["spec"]["nodeName"].is_null() || is_starting(pod, now) {
+    if is_busy || pod::node_name(pod).is_none() || is_starting(pod, now) {
         SidecarState::Starting
     } else {
         SidecarState::Stalled
@@ -88,10 +80,11 @@ fn state(pod: &Value, now: Timestamp) -> SidecarState {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::SidecarState::{Failing, Ready, Stalled, Starting};
     use super::*;
+    use crate::commands::check::testing::typed;
 
     #[test]
     fn only_a_sidecar_that_cannot_start_is_failing() {
@@ -104,7 +97,7 @@ mod tests {
                 "conditions": [{"type": "PodScheduled", "lastTransitionTime": ago(age)}],
                 "initContainerStatuses": [status],
             }});
-            assert_eq!(state(&pod, now), expected, "{pod}");
+            assert_eq!(state(&typed(&pod), now), expected, "{pod}");
         };
         let waiting = |reason: &str| json!({"state": {"waiting": {"reason": reason}}});
         let running = |age: i64| json!({"state": {"running": {"startedAt": ago(age)}}});
@@ -117,6 +110,6 @@ mod tests {
         check(5, "maille-init", json!({"restartCount": 1}), Failing);
         check(900, "migration", running(900), Starting);
         check(900, "migration", waiting("CrashLoopBackOff"), Starting);
-        assert_eq!(state(&json!({}), now), Starting);
+        assert_eq!(state(&Pod::default(), now), Starting);
     }
 }

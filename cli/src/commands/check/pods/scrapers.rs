@@ -4,36 +4,38 @@ use std::collections::BTreeSet;
 
 use cli_core::cluster::Cluster;
 use cli_core::failure::Outcome;
-use cli_core::kubernetes::Kubernetes;
+use cli_core::kubernetes::objects::{IntOrString, ObjectExt, Pod, Service, ServicePort};
+use cli_core::kubernetes::{Kubernetes, pod, service};
 use cli_core::util::json::ValueExt;
+use serde::Deserialize;
 use serde_json::Value;
 use xds_api::generated::maille::v1 as api;
 
 use crate::commands::check::plaintext::{is_skipped, strict_ports};
 use crate::commands::check::{CheckId, Finding};
-use xds_api::network_policy::{named_port, selects};
+use xds_api::network_policy::selects;
 use xds_api::ports;
 
 const ID: CheckId = CheckId::ScrapePortsOpen;
 /// The API of the Prometheus Operator.
 const MONITORING: &str = "/apis/monitoring.coreos.com/v1";
 /// The sidecar's own metrics port, which accepts plaintext in every mode.
-const SIDECAR_METRICS_PORT: u64 = ports::PROXY_METRICS as u64;
+const SIDECAR_METRICS_PORT: u32 = ports::PROXY_METRICS as u32;
 
 /// The objects that declare scrape targets, besides the pods themselves.
 #[derive(Default)]
 struct ScrapeSources {
-    services: Vec<Value>,
+    services: Vec<Service>,
     pod_monitors: Vec<Value>,
     service_monitors: Vec<Value>,
 }
 
-/// Checks the `meshed` pods. `services` is the path of the Services in their namespaces.
+/// Checks the `meshed` pods. `only` is their namespace, if they are limited to one.
 pub(super) async fn finding(
     kubernetes: &Kubernetes,
     cluster: &Cluster,
-    meshed: &[&Value],
-    services: &str,
+    meshed: &[&Pod],
+    only: Option<&str>,
 ) -> Outcome<Finding> {
     match strict_ports(cluster, &[], &[]).await {
         Ok(strict) if strict.any_strict => {}
@@ -46,19 +48,18 @@ pub(super) async fn finding(
     let service_monitors = kubernetes.list(&service_monitors).await;
     let is_partial = pod_monitors.is_err() || service_monitors.is_err();
     let sources = ScrapeSources {
-        services: kubernetes.list(services).await?,
+        services: kubernetes.list_in(only).await?,
         pod_monitors: pod_monitors.unwrap_or_default(),
         service_monitors: service_monitors.unwrap_or_default(),
     };
     let mut scraped = Vec::new();
     for pod in meshed {
-        let text = |key: &str| pod["metadata"][key].text().to_owned();
         let ports = scraped_ports(pod, &sources).into_iter();
         let ports = ports.filter(|port| *port != SIDECAR_METRICS_PORT && !is_skipped(pod, *port));
         scraped.extend(ports.map(|port| api::NamedPort {
-            namespace: text("namespace"),
-            name: text("name"),
-            port: u32::try_from(port).unwrap_or_default(),
+            namespace: pod.namespace().to_owned(),
+            name: pod.name().to_owned(),
+            port,
         }));
     }
     let gap = is_partial.then_some("cannot list PodMonitors and ServiceMonitors");
@@ -83,13 +84,9 @@ fn evaluate(closed: &[api::NamedPort]) -> Finding {
     .or_warning()
 }
 
-fn scraped_ports(pod: &Value, sources: &ScrapeSources) -> BTreeSet<u64> {
-    let mut ports = BTreeSet::new();
-    let container_ports = pod["spec"]["containers"]
-        .items()
-        .flat_map(|one| one["ports"].items());
-    let container_ports = container_ports.filter_map(|port| port["containerPort"].as_u64());
-    ports.extend(annotated_ports(pod, container_ports));
+fn scraped_ports(pod: &Pod, sources: &ScrapeSources) -> BTreeSet<u32> {
+    let declared = pod::app_containers(pod).flat_map(pod::declared_ports);
+    let mut ports = BTreeSet::from_iter(annotated_ports(pod, declared));
     for monitor in monitors_of(pod, &sources.pod_monitors) {
         for endpoint in monitor["spec"]["podMetricsEndpoints"].items() {
             let fields = ["port", "portNumber", "targetPort"].into_iter();
@@ -97,15 +94,20 @@ fn scraped_ports(pod: &Value, sources: &ScrapeSources) -> BTreeSet<u64> {
         }
     }
     let services = sources.services.iter();
-    for service in services.filter(|service| is_endpoint(pod, service)) {
-        let service_ports = || service["spec"]["ports"].items();
-        let target = |port: &Value| resolve(pod, &port["targetPort"]);
-        ports.extend(annotated_ports(service, service_ports().filter_map(target)));
+    for service in services.filter(|service| service::selects(service, pod)) {
+        let target = |port: &ServicePort| pod::resolve_port(pod, port.target_port.as_ref()?);
+        ports.extend(annotated_ports(
+            service,
+            service::ports(service).filter_map(target),
+        ));
         for monitor in monitors_of(service, &sources.service_monitors) {
             for endpoint in monitor["spec"]["endpoints"].items() {
-                let name = &endpoint["port"];
-                let port = service_ports().find(|port| name.is_string() && port["name"] == *name);
-                ports.extend(target(port.unwrap_or(endpoint)));
+                let name = endpoint["port"].as_str();
+                let is_named = |port: &&ServicePort| name.is_some() && port.name.as_deref() == name;
+                ports.extend(match service::ports(service).find(is_named) {
+                    Some(port) => target(port),
+                    None => resolve(pod, &endpoint["targetPort"]),
+                });
             }
         }
     }
@@ -113,41 +115,34 @@ fn scraped_ports(pod: &Value, sources: &ScrapeSources) -> BTreeSet<u64> {
 }
 
 /// Applies the `prometheus.io` annotations. Without a port, all `declared` ports are scraped.
-fn annotated_ports(object: &Value, declared: impl Iterator<Item = u64>) -> Vec<u64> {
-    let annotations = &object["metadata"]["annotations"];
-    if annotations["prometheus.io/scrape"] != "true" {
+fn annotated_ports(object: &impl ObjectExt, declared: impl Iterator<Item = u32>) -> Vec<u32> {
+    if object.annotation("prometheus.io/scrape") != Some("true") {
         return Vec::new();
     }
-    match annotations["prometheus.io/port"].as_str() {
-        Some(port) => port.parse::<u64>().into_iter().collect(),
+    match object.annotation("prometheus.io/port") {
+        Some(port) => port.parse::<u32>().into_iter().collect(),
         None => declared.collect(),
     }
 }
 
-fn monitors_of<'a>(target: &'a Value, monitors: &'a [Value]) -> impl Iterator<Item = &'a Value> {
-    let metadata = &target["metadata"];
+fn monitors_of<'a>(
+    target: &'a impl ObjectExt,
+    monitors: &'a [Value],
+) -> impl Iterator<Item = &'a Value> {
     monitors.iter().filter(move |monitor| {
         let namespaces = &monitor["spec"]["namespaceSelector"];
         let covers = match namespaces["matchNames"].as_array() {
             _ if namespaces["any"] == true => true,
-            Some(names) if !names.is_empty() => names.contains(&metadata["namespace"]),
-            _ => monitor["metadata"]["namespace"] == metadata["namespace"],
+            Some(names) if !names.is_empty() => names.iter().any(|it| it == target.namespace()),
+            _ => monitor["metadata"]["namespace"] == target.namespace(),
         };
-        covers && selects(&monitor["spec"]["selector"], &metadata["labels"])
+        covers && selects(&monitor["spec"]["selector"], &target.labels_json())
     })
 }
 
-fn is_endpoint(pod: &Value, service: &Value) -> bool {
-    let metadata = &pod["metadata"];
-    let matches = |(key, value): (&String, &Value)| metadata["labels"].get(key) == Some(value);
-    let selector = service["spec"]["selector"].as_object();
-    service["metadata"]["namespace"] == metadata["namespace"]
-        && selector.is_some_and(|selector| !selector.is_empty() && selector.iter().all(matches))
-}
-
-/// Resolves a port number, or the name of a container port.
-fn resolve(pod: &Value, port: &Value) -> Option<u64> {
-    port.as_u64().or_else(|| named_port(pod, port.as_str()?))
+/// Resolves a monitor's port number, or its name of a container port.
+fn resolve(pod: &Pod, port: &Value) -> Option<u32> {
+    pod::resolve_port(pod, &IntOrString::deserialize(port).ok()?)
 }
 
 #[cfg(test)]

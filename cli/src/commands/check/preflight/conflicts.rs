@@ -1,12 +1,13 @@
 //! Preflight checks for policies and other software that would conflict with sidecars.
 
 use cli_core::failure::Outcome;
-use cli_core::kubernetes::{Kubernetes, pod};
-use cli_core::util::json::ValueExt;
-use serde_json::Value;
+use cli_core::kubernetes::objects::{
+    MutatingWebhookConfiguration, Namespace, ObjectExt, Pod, StatefulSet,
+};
+use cli_core::kubernetes::{Kubernetes, path, pod};
 
 use super::name;
-use crate::commands::check::{CheckId, Finding, network, pods};
+use crate::commands::check::{CheckId, Finding, network};
 
 /// Substrings of the injector webhook names of other meshes.
 const OTHER_MESHES: [(&str, &str); 4] = [
@@ -16,12 +17,10 @@ const OTHER_MESHES: [(&str, &str); 4] = [
     ("kuma", "Kuma"),
 ];
 
-pub(super) fn pod_security(namespaces: &[Value]) -> Finding {
-    let forbids = |namespace: &&Value| {
-        let labels = &namespace["metadata"]["labels"];
-        let level = &labels["pod-security.kubernetes.io/enforce"];
-        let is_maille = labels["app.kubernetes.io/part-of"] == "maille";
-        !is_maille && (level == "baseline" || level == "restricted")
+pub(super) fn pod_security(namespaces: &[Namespace]) -> Finding {
+    let forbids = |namespace: &&Namespace| {
+        let level = namespace.label("pod-security.kubernetes.io/enforce");
+        !is_maille(*namespace) && matches!(level, Some("baseline" | "restricted"))
     };
     let strict: Vec<String> = namespaces.iter().filter(forbids).map(name).collect();
     Finding::from_offenders(
@@ -33,7 +32,7 @@ pub(super) fn pod_security(namespaces: &[Value]) -> Finding {
     .or_warning()
 }
 
-pub(super) fn other_meshes(webhooks: &[Value]) -> Finding {
+pub(super) fn other_meshes(webhooks: &[MutatingWebhookConfiguration]) -> Finding {
     let names = webhooks.iter().map(name);
     let others = names.filter_map(|name| {
         let (_, mesh) = OTHER_MESHES.iter().find(|(word, _)| name.contains(word))?;
@@ -48,8 +47,8 @@ pub(super) fn other_meshes(webhooks: &[Value]) -> Finding {
     .or_warning()
 }
 
-pub(super) fn not_installed(sets: &[Value]) -> Finding {
-    let namespace = |set: &Value| set["metadata"]["namespace"].text().to_owned();
+pub(super) fn not_installed(sets: &[StatefulSet]) -> Finding {
+    let namespace = |set: &StatefulSet| set.namespace().to_owned();
     Finding::from_offenders(
         CheckId::NotInstalled,
         &sets.iter().map(namespace).collect::<Vec<_>>(),
@@ -67,47 +66,53 @@ pub(super) fn on_openshift() -> Finding {
 }
 
 pub(super) async fn policies(kubernetes: &Kubernetes, only: Option<&str>) -> Outcome<Finding> {
-    let policies = pods::path("/apis/networking.k8s.io/v1", only, "networkpolicies");
+    let policies = path("/apis/networking.k8s.io/v1", only, "networkpolicies");
     let policies = kubernetes.list(&policies).await?;
-    let pods = kubernetes
-        .list(&pods::path("/api/v1", only, "pods"))
-        .await?;
-    let pods: Vec<&Value> = pods.iter().filter(|pod| may_get_sidecar(pod)).collect();
+    let pods = kubernetes.list_in::<Pod>(only).await?;
+    let pods: Vec<&Pod> = pods.iter().filter(|pod| may_get_sidecar(pod)).collect();
     Ok(network::check_unmeshed(&policies, &pods))
 }
 
 /// Returns whether the pod could get a sidecar if its namespace enabled injection.
-fn may_get_sidecar(pod: &Value) -> bool {
-    let is_maille = pod["metadata"]["labels"]["app.kubernetes.io/part-of"] == "maille";
-    let is_system = pod["metadata"]["namespace"] == "kube-system";
-    !is_maille && !is_system && pod::can_have_sidecar(pod) && pod::is_active(pod)
+fn may_get_sidecar(pod: &Pod) -> bool {
+    let is_system = pod.namespace() == "kube-system";
+    !is_maille(pod) && !is_system && pod::can_have_sidecar(pod) && pod::is_active(pod)
+}
+
+fn is_maille(object: &impl ObjectExt) -> bool {
+    object.label("app.kubernetes.io/part-of") == Some("maille")
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::commands::check::preflight::tests::check;
+    use crate::commands::check::testing::typed;
 
     #[test]
     fn potential_conflicts_are_warnings() {
         let named = |name: &str| json!({"metadata": {"name": name, "namespace": "x", "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}});
-        check(&pod_security(&[named("shop")]), false, "maille install-cni");
         check(
-            &other_meshes(&[named("cert-manager")]),
+            &pod_security(&[typed(&named("shop"))]),
+            false,
+            "maille install-cni",
+        );
+        check(
+            &other_meshes(&[typed(&named("cert-manager"))]),
             true,
             "no other mesh",
         );
         check(
-            &other_meshes(&[named("linkerd-proxy-injector-webhook-config")]),
+            &other_meshes(&[typed(&named("linkerd-proxy-injector-webhook-config"))]),
             false,
             "Linkerd (",
         );
         check(&on_openshift(), false, "openshift=true");
         check(
-            &not_installed(&[named("maille-controller")]),
+            &not_installed(&[typed(&named("maille-controller"))]),
             false,
             "x: Maille is already installed",
         );
@@ -120,7 +125,7 @@ mod tests {
             for (key, value) in overrides.as_object().unwrap() {
                 pod[key] = value.clone();
             }
-            assert_eq!(may_get_sidecar(&pod), expected, "{pod}");
+            assert_eq!(may_get_sidecar(&typed(&pod)), expected, "{pod}");
         };
         check(json!({}), true);
         check(json!({"spec": {"hostNetwork": true}}), false);

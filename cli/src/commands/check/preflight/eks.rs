@@ -1,9 +1,8 @@
 //! The preflight check of an Amazon EKS cluster.
 
 use cli_core::failure::Outcome;
-use cli_core::kubernetes::Kubernetes;
-use cli_core::util::json::ValueExt;
-use serde_json::Value;
+use cli_core::kubernetes::objects::{DaemonSet, Node, ObjectExt, entry};
+use cli_core::kubernetes::{Kubernetes, node};
 
 use crate::commands::check::balancing::plugins::{calico_agents, cilium_configs};
 use crate::commands::check::{CheckId, Finding};
@@ -11,17 +10,12 @@ use crate::commands::check::{CheckId, Finding};
 const VPC_CNI: &str = "/apis/apps/v1/namespaces/kube-system/daemonsets/aws-node";
 
 /// Returns `None` if no node belongs to EKS.
-pub(super) async fn finding(kubernetes: &Kubernetes, nodes: &[Value]) -> Outcome<Option<Finding>> {
-    let is_eks = |node: &Value| {
-        node["status"]["nodeInfo"]["kubeletVersion"]
-            .text()
-            .contains("-eks-")
-    };
+pub(super) async fn finding(kubernetes: &Kubernetes, nodes: &[Node]) -> Outcome<Option<Finding>> {
+    let is_eks = |it: &Node| node::info(it).is_some_and(|it| it.kubelet_version.contains("-eks-"));
     if !nodes.iter().any(is_eks) {
         return Ok(None);
     }
-    let is_fargate =
-        |node: &Value| node["metadata"]["labels"]["eks.amazonaws.com/compute-type"] == "fargate";
+    let is_fargate = |node: &Node| node.label("eks.amazonaws.com/compute-type") == Some("fargate");
     if nodes.iter().all(is_fargate) {
         let detail = "all nodes are on Fargate, where pods cannot redirect traffic to a proxy; add an EC2 node group, and remove the namespaces to mesh from the Fargate profiles";
         return Ok(Some(Finding::failed(CheckId::Eks, detail.to_owned())));
@@ -38,11 +32,16 @@ pub(super) async fn finding(kubernetes: &Kubernetes, nodes: &[Value]) -> Outcome
 
 /// Cilium and Calico can also run on top of the VPC CNI, and Cilium can assign VPC addresses.
 async fn has_overlay(kubernetes: &Kubernetes) -> Outcome<bool> {
-    let vpc_cni = kubernetes.get(VPC_CNI).await?.unwrap_or_default();
-    if vpc_cni["status"]["desiredNumberScheduled"].as_u64() > Some(0) {
+    let vpc_cni = kubernetes
+        .get_as::<DaemonSet>(VPC_CNI)
+        .await?
+        .unwrap_or_default();
+    if vpc_cni.status.unwrap_or_default().desired_number_scheduled > 0 {
         return Ok(false);
     }
     let cilium = cilium_configs(kubernetes).await?;
-    Ok(cilium.iter().any(|it| it["data"]["ipam"] != "eni")
+    Ok(cilium
+        .iter()
+        .any(|it| entry(&it.data, "ipam") != Some("eni"))
         || !calico_agents(kubernetes).await?.is_empty())
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use cli_core::failure::Outcome;
-use cli_core::kubernetes::Kubernetes;
-use cli_core::kubernetes::pod::is_ready;
+use cli_core::kubernetes::objects::{Lease, Node, ObjectExt, StorageClass};
+use cli_core::kubernetes::{Kubernetes, node};
 use cli_core::util::json::ValueExt;
 use jiff::Timestamp;
 use serde_json::Value;
@@ -38,9 +38,9 @@ pub(super) fn server_version(version: &Value) -> Finding {
 
 /// Checks the kubelets. They may lag three minor versions behind the API server, which accepts
 /// fields that they do not support.
-pub(super) fn node_versions(nodes: &[Value]) -> Finding {
-    let is_old = |node: &&Value| {
-        let version = node["status"]["nodeInfo"]["kubeletVersion"].as_str();
+pub(super) fn node_versions(nodes: &[Node]) -> Finding {
+    let is_old = |node: &&Node| {
+        let version = node::info(node).map(|info| &info.kubelet_version);
         let minor = version.and_then(|version| version.strip_prefix("v1.")?.split('.').next());
         minor.is_some_and(|minor| minor.parse::<u64>().is_ok_and(|minor| minor < MIN_MINOR))
     };
@@ -58,12 +58,9 @@ pub(super) fn node_versions(nodes: &[Value]) -> Finding {
 }
 
 /// Warns about mixed architectures. Whether the images support them all is unknown here.
-pub(super) fn architectures(nodes: &[Value]) -> Finding {
-    let architecture_of = |node: &Value| {
-        let architecture = node["status"]["nodeInfo"]["architecture"].as_str();
-        architecture.map(str::to_owned)
-    };
-    let distinct: BTreeSet<String> = nodes.iter().filter_map(architecture_of).collect();
+pub(super) fn architectures(nodes: &[Node]) -> Finding {
+    let reported = nodes.iter().filter_map(node::info);
+    let distinct: BTreeSet<String> = reported.map(|info| info.architecture.clone()).collect();
     let distinct = Vec::from_iter(distinct);
     let mixed: &[String] = match distinct.as_slice() {
         [_] => &[],
@@ -81,7 +78,7 @@ pub(super) fn architectures(nodes: &[Value]) -> Finding {
 
 /// Compares the clocks of this machine and the nodes with the API server's. Each node renews its
 /// lease every ten seconds.
-pub(super) fn clocks(leases: &[Value], server: Option<Timestamp>, local: Timestamp) -> Finding {
+pub(super) fn clocks(leases: &[Lease], server: Option<Timestamp>, local: Timestamp) -> Finding {
     let Some(server) = server else {
         return Finding::unknown(CheckId::ClusterClocks, "the API server reported no time");
     };
@@ -91,11 +88,9 @@ pub(super) fn clocks(leases: &[Value], server: Option<Timestamp>, local: Timesta
         skewed.push(format!("this machine ({offset} s)"));
     }
     for lease in leases {
-        let renewed = lease["spec"]["renewTime"].text();
+        let renewed = lease.spec.as_ref().and_then(|it| it.renew_time.as_ref());
         // A lease far in the past belongs to a node that is gone, so only check for clocks ahead.
-        let ahead = renewed
-            .parse::<Timestamp>()
-            .map_or(0, |time| time.as_second() - server.as_second());
+        let ahead = renewed.map_or(0, |time| time.0.as_second() - server.as_second());
         if ahead > MAX_SKEW_SECONDS {
             skewed.push(format!("{} ({ahead} s)", name(lease)));
         }
@@ -110,8 +105,8 @@ pub(super) fn clocks(leases: &[Value], server: Option<Timestamp>, local: Timesta
 }
 
 /// Reads the cluster domain from the configuration of a kubelet.
-pub(super) async fn domain(kubernetes: &Kubernetes, nodes: &[Value]) -> Outcome<Finding> {
-    let Some(node) = nodes.iter().find(|node| is_ready(node)) else {
+pub(super) async fn domain(kubernetes: &Kubernetes, nodes: &[Node]) -> Outcome<Finding> {
+    let Some(node) = nodes.iter().find(|node| node::is_ready(node)) else {
         return Ok(Finding::unknown(CheckId::ClusterDomain, "no node is ready"));
     };
     let settings = format!("/api/v1/nodes/{}/proxy/configz", name(node));
@@ -136,9 +131,9 @@ fn evaluate_domain(domain: &str) -> Finding {
     finding.or_warning()
 }
 
-pub(super) fn storage(classes: &[Value]) -> Finding {
-    let is_default = |class: &&Value| {
-        class["metadata"]["annotations"]["storageclass.kubernetes.io/is-default-class"] == "true"
+pub(super) fn storage(classes: &[StorageClass]) -> Finding {
+    let is_default = |class: &&StorageClass| {
+        class.annotation("storageclass.kubernetes.io/is-default-class") == Some("true")
     };
     let default = classes.iter().find(is_default).map(name);
     let available = match classes {
@@ -165,6 +160,7 @@ mod tests {
 
     use super::*;
     use crate::commands::check::preflight::tests::check;
+    use crate::commands::check::testing::typed;
 
     #[test]
     fn vendor_version_formats_are_parsed() {
@@ -176,7 +172,11 @@ mod tests {
 
     #[test]
     fn outdated_nodes_are_reported() {
-        let node = |version: &str| json!({"metadata": {"name": "a"}, "status": {"nodeInfo": {"kubeletVersion": version}}});
+        let node = |version: &str| {
+            typed(
+                &json!({"metadata": {"name": "a"}, "status": {"nodeInfo": {"kubeletVersion": version}}}),
+            )
+        };
         let new = [node("v1.30.4+k3s1"), node("v1.36.3-gke.1200"), node("")];
         check(&node_versions(&new), true, "supported version");
         let old = [node("v1.29.15-eks-1"), node("v1.36.3")];
@@ -185,7 +185,8 @@ mod tests {
 
     #[test]
     fn mixed_architectures_are_reported() {
-        let node = |name: &str| json!({"status": {"nodeInfo": {"architecture": name}}});
+        let node =
+            |name: &str| typed::<Node>(&json!({"status": {"nodeInfo": {"architecture": name}}}));
         let (one, other) = (node("arm64"), node("amd64"));
         check(&architectures(&[one.clone(), one.clone()]), true, "same");
         check(&architectures(&[one, other]), false, "amd64, arm64: ");
@@ -194,7 +195,11 @@ mod tests {
     #[test]
     fn clock_skew_is_reported() {
         let time = |second: i64| Timestamp::from_second(1_800_000_000 + second).unwrap();
-        let lease = |second: i64| json!({"metadata": {"name": "node-1"}, "spec": {"renewTime": time(second).to_string()}});
+        let lease = |second: i64| {
+            typed(
+                &json!({"metadata": {"name": "node-1"}, "spec": {"renewTime": time(second).to_string()}}),
+            )
+        };
         check(
             &clocks(&[lease(-8)], Some(time(0)), time(1)),
             true,
@@ -229,7 +234,11 @@ mod tests {
 
     #[test]
     fn the_storage_check_lists_the_available_classes() {
-        let class = |default: &str| json!({"metadata": {"name": "fast", "annotations": {"storageclass.kubernetes.io/is-default-class": default}}});
+        let class = |default: &str| {
+            typed(
+                &json!({"metadata": {"name": "fast", "annotations": {"storageclass.kubernetes.io/is-default-class": default}}}),
+            )
+        };
         check(&storage(&[class("true")]), true, "fast");
         check(&storage(&[class("false")]), false, "available: fast");
         check(&storage(&[]), false, "storage.memory=true");

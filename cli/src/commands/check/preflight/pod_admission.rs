@@ -3,6 +3,7 @@
 
 use cli_core::failure::Outcome;
 use cli_core::kubernetes::Kubernetes;
+use cli_core::kubernetes::objects::{Namespace, ObjectExt};
 use serde_json::{Value, json};
 
 use crate::commands::check::{CheckId, Finding};
@@ -22,11 +23,11 @@ const AUTOPILOT_RULE: &str = "autogke-default-linux-capabilities";
 /// Submits dry-run pods with fewer and fewer injected containers, until one is admitted.
 pub(super) async fn finding(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Finding> {
     let found = kubernetes
-        .get(&format!("/api/v1/namespaces/{namespace}"))
+        .get_as::<Namespace>(&format!("/api/v1/namespaces/{namespace}"))
         .await;
     // A user who may create pods need not be allowed to read the namespace.
     let found = found.ok().flatten().unwrap_or_default();
-    let has_range = found["metadata"]["annotations"][UID_RANGE].is_string();
+    let has_range = found.annotation(UID_RANGE).is_some();
     let user = (!has_range).then_some(PROXY_UID);
     let path = format!("/api/v1/namespaces/{namespace}/pods");
     let mut rejections = Vec::new();

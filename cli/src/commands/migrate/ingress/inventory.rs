@@ -9,12 +9,12 @@ use cli_core::failure::Outcome;
 use cli_core::kubernetes::Kubernetes;
 use cli_core::printer::eprint;
 use cli_core::util::json::ValueExt;
+use controller_ingress::{Environment, OtherRoute, Reference, ServiceLookup};
 use controller_model::Kind;
 use controller_model::kinds::external_service::EgressSettings;
 use controller_model::manifest::value::read_generated;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use xds_api::ingress::{self, Environment, OtherRoute, Reference, ServiceLookup};
 
 use crate::args::migrate::MigrateIngress;
 use crate::commands::migrate::files;
@@ -118,7 +118,7 @@ impl Inventory {
         for ingress in self.of_kind("Ingress") {
             let namespace = name_of(ingress).0;
             for owner in self.of_kind("IngressClass").chain([ingress]) {
-                let name = ingress::header_config_map(owner, namespace);
+                let name = controller_ingress::header_config_map(owner, namespace);
                 found.extend(name.map(|name| (namespace.to_owned(), name.to_owned())));
             }
         }

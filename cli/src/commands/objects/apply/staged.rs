@@ -32,9 +32,13 @@ pub(super) async fn run(
         namespace: args.manifests.namespace.clone(),
     };
     let call = async |mut client: Client| client.stage(request.clone()).await;
-    let (context, has_namespace) = ("cannot start the rollout", !request.namespace.is_empty());
-    let started =
-        manifests::send_change(cluster, context, &request.documents, has_namespace, call).await?;
+    let started = manifests::send(
+        cluster,
+        "cannot start the rollout",
+        &request.documents,
+        call,
+    )
+    .await?;
     if started.id == 0 {
         let (index, unchanged) = (started.index, started.results);
         results::print(printer, index, unchanged.clone(), started.warnings, false)?;

@@ -8,8 +8,6 @@ use bytes::Bytes;
 use cli_core::cluster::{Client, Cluster};
 use cli_core::failure::{Exit, Failure, Outcome};
 use cli_core::printer::Printer;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
 use xds_api::runtime::pem;
@@ -20,8 +18,6 @@ use super::{pkcs7, rotation};
 const MAX_FILE_BYTES: u64 = 256 * 1024;
 /// A DER certificate is a SEQUENCE with a two-byte length.
 const DER_START: [u8; 2] = [0x30, 0x82];
-/// The PEM labels of bundles. Windows uses `CERTIFICATE` too, so only the content identifies one.
-const BUNDLE_LABELS: [&str; 3] = ["PKCS7", "CMS", "PKCS #7 SIGNED DATA"];
 
 #[derive(Serialize)]
 struct RequestOutput {
@@ -81,9 +77,9 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
 /// Returns the certificates of a file in DER.
 fn parse(file: &[u8]) -> Result<Vec<Bytes>, String> {
     let blocks = if file.starts_with(&DER_START) || pkcs7::is_bundle(file) {
-        vec![Bytes::copy_from_slice(file)]
+        vec![file.to_vec()]
     } else {
-        parse_pem(file)?
+        pem::parse_bundles(file).map_err(|error| error.to_string())?
     };
     let mut certificates = Vec::new();
     for block in blocks {
@@ -93,31 +89,10 @@ fn parse(file: &[u8]) -> Result<Vec<Bytes>, String> {
                 bundled.ok_or("its PKCS#7 bundle is damaged or empty; export it again")?;
             certificates.extend(bundled.into_iter().map(Bytes::from));
         } else {
-            certificates.push(block);
+            certificates.push(block.into());
         }
     }
     Ok(certificates)
-}
-
-fn parse_pem(file: &[u8]) -> Result<Vec<Bytes>, String> {
-    let text = xds_api::yaml::decode(file).map_err(|_| "it is neither PEM nor DER")?;
-    let text = BUNDLE_LABELS.iter().fold(text, |text, label| {
-        text.replace(&format!(" {label}-----"), " CERTIFICATE-----")
-    });
-    let blocks = pem::normalize(text.as_bytes()).ok_or("a BEGIN or END line is damaged")?;
-    let certificates =
-        CertificateDer::pem_slice_iter(&blocks).map(|der| der.map(|it| it.to_vec().into()));
-    let certificates: Result<Vec<Bytes>, _> = certificates.collect();
-    let certificates = certificates.map_err(|_| "a certificate's Base64 text is damaged")?;
-    if certificates.is_empty() && text.contains("CERTIFICATE REQUEST") {
-        Err("it is a request; give the certificate that your CA issued for it".to_owned())
-    } else if text.contains("BEGIN TRUSTED CERTIFICATE") {
-        Err("it has OpenSSL's trust settings; remove them with `openssl x509 -clrtrust`".to_owned())
-    } else if certificates.is_empty() {
-        Err("it contains no certificate in PEM or DER".to_owned())
-    } else {
-        Ok(certificates)
-    }
 }
 
 #[cfg(test)]

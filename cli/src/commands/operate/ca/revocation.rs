@@ -78,7 +78,7 @@ pub(super) async fn revoke(args: &Revoke, cluster: &Cluster, printer: Printer) -
     if identity.is_ok_and(|identity| identity.namespace().is_none()) {
         return Ok(());
     }
-    peer_trust::await_revocations(cluster, response.feature_level, deadline).await
+    peer_trust::await_revocations(cluster, deadline).await
 }
 
 pub(super) async fn unrevoke(subject: &str, cluster: &Cluster, printer: Printer) -> Outcome {

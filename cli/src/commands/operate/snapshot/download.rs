@@ -78,7 +78,6 @@ async fn open(
             "the controller cannot reach a quorum; `maille snapshot save` works without one",
         ));
     }
-    // An older controller does not report the key.
     let key_id = response
         .metadata()
         .get(SNAPSHOT_KEY_HEADER)

@@ -12,8 +12,6 @@ use crate::identity::issue::{APPLICATION_ORGANIZATION, IssueError};
 use crate::security::pki::{CertificateInfo, SubjectNames};
 use controller_model::IssuanceRecord;
 
-/// Controllers below this feature level would take such a certificate for a proxy's.
-const APPLICATION_LEVEL: u32 = 3;
 /// Every renewal is a replicated record.
 const MIN_LIFETIME: Duration = Duration::from_secs(60);
 
@@ -29,12 +27,6 @@ impl Authority {
         let leaf = leaf.ok_or(IssueError::NoCredentials)?;
         let state = self.inner.consensus.state().borrow().clone();
         let (renewal, state) = self.authenticate_renewal(Some(leaf), state).await?;
-        if state.mesh().level() < APPLICATION_LEVEL {
-            return Err(IssueError::Rejected(format!(
-                "the Workload API needs feature level {APPLICATION_LEVEL}: {}",
-                state.upgrade_remedy()
-            )));
-        }
         let id = state.mesh().current_identity(&renewal.spiffe_id).parse();
         let id = id.map_err(|error: SpiffeError| IssueError::Sign(error.to_string()))?;
         let holder = Holder::Application {

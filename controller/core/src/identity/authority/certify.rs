@@ -7,7 +7,7 @@ use rustls_pki_types::CertificateDer;
 use xds_api::join_token::JoinToken;
 use xds_api::maille::v1::LapsedCertificate;
 use xds_api::maille::v1::refused_proxy::Reason;
-use xds_api::node::PROTECTION_LEVEL;
+use xds_api::node::OutdatedProxy;
 use xds_api::spiffe::SpiffeId;
 
 use super::{Authority, CaState};
@@ -113,6 +113,24 @@ impl Authority {
         self.issue(workload, holder, &key, entitlement, state).await
     }
 
+    /// Records the refusal of an outdated proxy whose certificate has expired. It can no longer
+    /// open the xDS stream whose refusal listed it until then.
+    pub(in crate::identity) fn record_outdated(
+        &self,
+        input: CertifyInput<'_>,
+        error: OutdatedProxy,
+    ) {
+        let Some(proof) = input.expired else {
+            return;
+        };
+        let state = self.inner.consensus.state().borrow().clone();
+        let tls = &self.inner.server_tls;
+        if let Ok(leaf) = expired::verify(proof, input.csr, tls, state.retired_roots()) {
+            self.refusals()
+                .record(&state, &leaf, Reason::Outdated, &error.to_string());
+        }
+    }
+
     pub(super) async fn issue(
         &self,
         workload: &str,
@@ -141,7 +159,7 @@ impl Authority {
         let (names, lifetime) = match holder {
             Holder::Proxy => {
                 let names = SubjectNames {
-                    common_name: common_name(state.mesh(), &spiffe_id, &workload),
+                    common_name: common_name(&spiffe_id, &workload),
                     unit: entitlement.pod_uid,
                     ..SubjectNames::default()
                 };
@@ -457,10 +475,9 @@ fn check_pod_exists(mesh: &Mesh, leaf: &CertificateInfo) -> Result<(), IssueErro
 
 /// Qualifies a workload's name that has no namespace. A host chooses that name, and a system that
 /// trusts the mesh's external CA could take it for a host name or a user.
-fn common_name(mesh: &Mesh, spiffe_id: &str, workload: &str) -> String {
+fn common_name(spiffe_id: &str, workload: &str) -> String {
     let is_bare = !workload.is_empty() && !workload.contains('/');
     if is_bare
-        && mesh.level() >= PROTECTION_LEVEL
         && let Ok(id) = spiffe_id.parse::<SpiffeId>()
         && let Some(namespace) = id.namespace()
     {

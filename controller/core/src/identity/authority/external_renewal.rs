@@ -63,15 +63,11 @@ impl Authority {
     pub fn external_status(&self, state: &State) -> Option<api::ExternalCa> {
         let ca = self.inner.settings.external_ca.as_ref();
         let request = state.root_request();
-        let mut failure = request.map(|it| it.failure.clone()).unwrap_or_default();
-        if ca.is_some() && state.mesh().level() < controller_model::EXTERNAL_CA_LEVEL {
-            failure = RotationError::Level(state.upgrade_remedy()).to_string();
-        }
         let status = api::ExternalCa {
             signer: ca.map(|ca| ca.signer.to_string()).unwrap_or_default(),
             renew_at: self.inner.renewal_time(state).unwrap_or(0),
             requested_at: request.map_or(0, |request| request.created_at),
-            failure,
+            failure: request.map(|it| it.failure.clone()).unwrap_or_default(),
             access_failure: self.inner.access_failure.lock().clone().unwrap_or_default(),
         };
         (status != api::ExternalCa::default()).then_some(status)

@@ -14,21 +14,16 @@ use super::signer::{RetrySchedule, RootSigner, SignerError};
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Each check is a login in the CA's audit log, and renewals have days to spare.
 const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
-/// Below this feature level only the files are checked, so that an upgrade alone does not use up
-/// credentials with a limited number of uses.
-const LOGIN_LEVEL: u32 = 4;
 
 pub(super) async fn run(inner: Arc<Inner>, signer: Arc<dyn RootSigner>) {
     let (mut schedule, mut checked) = (RetrySchedule::starting_at(Instant::now()), None);
     loop {
         let credentials = signer.credentials_digest().await;
-        let may_log_in = inner.consensus.state().borrow().mesh().level() >= LOGIN_LEVEL;
-        let inputs = Some((credentials.clone(), may_log_in));
-        if inputs != checked || schedule.is_due(Instant::now()) {
-            checked = inputs;
+        if checked.as_ref() != Some(&credentials) || schedule.is_due(Instant::now()) {
+            checked = Some(credentials.clone());
             let error = match credentials {
-                Ok(_) if may_log_in => signer.check_access().await.err(),
-                read => read.err().map(SignerError::from),
+                Ok(_) => signer.check_access().await.err(),
+                Err(error) => Some(SignerError::from(error)),
             };
             match &error {
                 Some(error) => schedule.back_off(error, Instant::now()),

@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use rustls::server::ResolvesServerCert;
 use rustls::sign::CertifiedKey;
-use rustls_pki_types::PrivateKeyDer;
-use rustls_pki_types::pem::PemObject;
 use tracing::warn;
 use xds_api::runtime::pem;
 use zeroize::Zeroizing;
@@ -35,6 +33,9 @@ pub fn follow_files(
 ) -> Result<Arc<dyn ResolvesServerCert>, CertificateFileError> {
     let certificate = RotatingCertificate::empty();
     certificate.replace(load(files)?);
+    if let Ok(chain) = std::fs::read(&files.certificate).map(Zeroizing::new) {
+        pem::stored::warn_if_malformed(files.certificate.display(), &chain);
+    }
     let (current, files) = (Arc::clone(&certificate), files.clone());
     stage.spawn_until_stopped("bundle certificate", async move {
         let mut repeats = RepeatFilter::default();
@@ -65,11 +66,11 @@ fn load(files: &ServerCertificateFiles) -> Result<Arc<CertifiedKey>, Certificate
         let bytes = std::fs::read(path).map(Zeroizing::new);
         bytes.map_err(|error| unusable(path, &error))
     };
-    let chain = pki::parse_pem(&read(&files.certificate)?);
+    let chain = pki::parse_mounted_pem(&read(&files.certificate)?);
     let chain = chain.map_err(|error| unusable(&files.certificate, &error))?;
-    let key = Zeroizing::new(pem::normalize(&read(&files.key)?).unwrap_or_default());
-    let key = PrivateKeyDer::from_pem_slice(&key);
-    let key = key.map_err(|_| unusable(&files.key, &"it has no unencrypted private key in PEM"))?;
+    let key = read(&files.key)?;
+    let key = pem::stored::first(&key).map_or_else(|| pem::parse_private_key(&key), Ok);
+    let key = key.map_err(|error| unusable(&files.key, &error))?;
     let certified = CertifiedKey::from_der(chain, key, &tls::provider());
     let certified = certified.map_err(|error| unusable(&files.key, &error))?;
     Ok(Arc::new(certified))

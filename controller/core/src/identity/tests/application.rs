@@ -18,7 +18,7 @@ impl TestCa {
 
 #[tokio::test]
 async fn a_certificate_is_recorded_and_gives_no_access_to_the_controllers() {
-    let ca = TestCa::at_current_level().await;
+    let ca = TestCa::ready().await;
     let (proxy, key) = (ca.proxy_certificate().await, P256Key::generate().unwrap());
     let request = csr(&key);
     let issued = ca
@@ -46,7 +46,7 @@ async fn a_certificate_is_recorded_and_gives_no_access_to_the_controllers() {
 
 #[tokio::test]
 async fn only_a_proxy_in_good_standing_gets_one_and_never_for_longer_than_its_own() {
-    let ca = TestCa::at_current_level().await;
+    let ca = TestCa::ready().await;
     let (proxy, request) = (
         ca.proxy_certificate().await,
         csr(&P256Key::generate().unwrap()),

@@ -86,7 +86,7 @@ impl TestCa {
 
 #[tokio::test]
 async fn faults_anywhere_in_the_chain_are_named() {
-    let ca = TestCa::at_current_level().await;
+    let ca = TestCa::ready().await;
     let (company, csr) = (Company::new(|_| ()), ca.request_root());
     let check = |chain: Vec<_>, expected: &str| {
         let error = ca.import_error(&chain);
@@ -144,7 +144,7 @@ async fn faults_anywhere_in_the_chain_are_named() {
 
 #[tokio::test]
 async fn the_valid_path_that_lasts_longest_is_chosen_in_any_order() {
-    let ca = TestCa::at_current_level().await;
+    let ca = TestCa::ready().await;
     let (new, old) = (Company::new(|_| ()), Company::new(|_| ()));
     let signed = new.sign(&ca.request_root(), |_| ()).remove(1);
     let check = |expected: &[&CertificateDer<'static>], others: &[CertificateDer<'static>]| {
@@ -181,23 +181,19 @@ async fn the_valid_path_that_lasts_longest_is_chosen_in_any_order() {
 }
 
 #[tokio::test]
-async fn a_repeated_attribute_waits_for_the_upgrade_of_all_controllers() {
-    let set_level = |level| Command::SetLevel(controller_model::command::SetLevel { level });
+async fn a_root_may_have_a_repeated_attribute() {
     let ca = TestCa::ready().await;
-    ca.write(set_level(3));
     let chain = Company::new(|_| ()).sign(&ca.request_root(), |it| {
         let common_name = DnType::CustomDnType(vec![2, 5, 4, 3]);
         it.distinguished_name.push(common_name, "second");
     });
-    assert!(ca.import_error(&chain).contains("feature level 4"));
-    ca.write(set_level(4));
     ca.activate_external(&chain);
     ca.supervisor.stop().await;
 }
 
 #[tokio::test]
 async fn the_companys_other_cas_cannot_issue_mesh_identities() {
-    let (ca, company) = (TestCa::at_current_level().await, Company::new(|_| ()));
+    let (ca, company) = (TestCa::ready().await, Company::new(|_| ()));
     let chain = company.sign(&ca.request_root(), |_| ());
     let state = ca.activate_external(&chain);
     assert_eq!(state.root_request(), None);
@@ -243,7 +239,7 @@ async fn the_companys_other_cas_cannot_issue_mesh_identities() {
 #[tokio::test]
 async fn renewal_follows_the_earliest_expiry_and_never_generates_a_root() {
     let (ca, company) = (
-        TestCa::at_current_level().await,
+        TestCa::ready().await,
         Company::new(|it| set_validity(it, 0, 30)),
     );
     let state = ca.activate_external(&company.sign(&ca.request_root(), |_| ()));
@@ -256,10 +252,6 @@ async fn renewal_follows_the_earliest_expiry_and_never_generates_a_root() {
     let mut trust = rotation::retire(&state);
     trust.expected_revision = 0;
     let retired = FakeConsensus::new();
-    let level = state.mesh().level();
-    retired.write(Command::SetLevel(controller_model::command::SetLevel {
-        level,
-    }));
     retired.write(Command::SetTrust(trust));
     let late = now() + 29 * DAY;
     assert_eq!(

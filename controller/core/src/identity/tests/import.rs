@@ -47,6 +47,19 @@ fn check(change: impl FnOnce(&mut CertificateParams), expected: Result<(), &str>
 }
 
 #[test]
+fn a_root_is_read_as_editors_save_it() {
+    for form in 0..4 {
+        let directory = tempfile::tempdir().unwrap();
+        let files = write_root(directory.path(), |_| ());
+        for path in [&files.certificate, &files.key] {
+            let text = std::fs::read_to_string(path).unwrap().replace('\n', "\r\n");
+            std::fs::write(path, &xds_api::testing::saved_forms(&text)[form]).unwrap();
+        }
+        root::import_or_generate("mesh.local", Some(&files), &[]).unwrap();
+    }
+}
+
+#[test]
 fn name_constraints_must_permit_every_name_of_the_mesh() {
     let mut company = DistinguishedName::new();
     company.push(DnType::OrganizationName, "Example");

@@ -30,10 +30,6 @@ impl TokenReviewer for OnePod {
 #[tokio::test]
 async fn a_host_cannot_get_a_host_name_as_its_common_name() {
     let ca = TestCa::ready().await;
-    let level = xds_api::node::LEVEL;
-    ca.write(Command::SetLevel(controller_model::command::SetLevel {
-        level,
-    }));
     let request = csr(&P256Key::generate().unwrap());
     let input = CertifyInput {
         csr: &request,

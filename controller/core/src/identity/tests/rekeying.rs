@@ -67,7 +67,7 @@ impl TestCa {
 
 #[tokio::test]
 async fn the_old_keys_open_nothing_and_the_new_ones_everything() {
-    let ca = TestCa::at_current_level().await;
+    let ca = TestCa::ready().await;
     let (stolen, old) = (
         ca.cluster.current(),
         KeySealer::new(Keyring::new(Kek::new(KEK))),
@@ -102,7 +102,7 @@ async fn the_old_keys_open_nothing_and_the_new_ones_everything() {
 
 #[tokio::test]
 async fn a_grant_under_the_old_data_key_is_rejected() {
-    let ca = TestCa::at_current_level().await;
+    let ca = TestCa::ready().await;
     let [namespace, name, pod, uid] = ["shop", "web", "web-1", "1"].map(str::to_owned);
     let (sealer, account) = (
         ca.authority.key_sealer(),
@@ -124,7 +124,7 @@ async fn a_grant_under_the_old_data_key_is_rejected() {
 #[tokio::test]
 async fn only_a_compromise_discards_the_keys_of_future_roots() {
     for is_compromised in [false, true] {
-        let ca = TestCa::at_current_level().await;
+        let ca = TestCa::ready().await;
         let request = ca.authority.root_request(&ca.cluster.current()).ok();
         ca.write(Command::SetRootRequest(SetRootRequest {
             expected_id: String::new(),
@@ -144,7 +144,7 @@ async fn only_a_compromise_discards_the_keys_of_future_roots() {
 #[tokio::test]
 async fn after_a_compromise_only_recorded_certificates_are_renewed() {
     for is_compromised in [false, true] {
-        let ca = TestCa::at_current_level().await;
+        let ca = TestCa::ready().await;
         let issued = ca.certify(&ca.token(|_| ())).await.unwrap();
         let recorded = pki::parse(&issued.chain[0]).unwrap();
         let forged = CertificateInfo {

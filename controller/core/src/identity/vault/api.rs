@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{LOCATION, RETRY_AFTER};
+use http::header::LOCATION;
 use http::{Request, Response};
+use jiff::Timestamp;
 use serde_json::Value;
 use xds_api::backoff::Backoff;
 
 use crate::config::VaultConfig;
-use crate::http_client::{HttpClient, RequestError};
+use crate::http_client::HttpClient;
 use crate::identity::authority::SignerError;
 
 /// Bridges an election or a standby's lag. The caller retries after a longer outage.
@@ -98,7 +99,7 @@ impl VaultApi<'_> {
         for _ in 0..=MAX_REDIRECTS {
             let response = self.client.send(&url, request.clone()).await;
             let response = response.map_err(|error| VaultError {
-                is_transient: matches!(error, RequestError::Io(_) | RequestError::Http(_)),
+                is_transient: error.is_connection_failure(),
                 ..VaultError::from(format!("cannot reach {url}: {error}"))
             })?;
             if !matches!(response.status().as_u16(), 301 | 302 | 307 | 308) {
@@ -183,12 +184,10 @@ fn parse_response(
         });
     let cause = words.collect::<Vec<_>>().join(" ");
     let colon = if cause.is_empty() { "" } else { ": " };
-    let retry_after = response.headers().get(RETRY_AFTER);
-    let retry_after = retry_after.and_then(|it| it.to_str().ok()?.parse().ok());
     Err(VaultError {
         text: format!("{path} returned {status}{colon}{cause:.MAX_QUOTED_CHARS$}; {remedy}"),
         status: Some(status),
         is_transient,
-        retry_after: retry_after.map(Duration::from_secs),
+        retry_after: xds_api::retry_after::delay(response.headers(), Timestamp::now()),
     })
 }

@@ -6,14 +6,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use rustls::ServerConfig;
-use rustls_pki_types::PrivateKeyDer;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
 use super::*;
 use crate::http_client::MAX_BODY_BYTES;
+use crate::http_client::testing::self_signed_acceptor;
 
 const KEYS: &str = r#"{"keys":[{"kty":"OKP","alg":"EdDSA","crv":"Ed25519","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}"#;
 
@@ -27,14 +26,7 @@ struct TestIssuer {
 
 impl TestIssuer {
     async fn start() -> Self {
-        let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        let key = PrivateKeyDer::Pkcs8(issued.signing_key.serialize_der().into());
-        let config = ServerConfig::builder_with_provider(crate::security::tls::provider())
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(vec![issued.cert.der().clone()], key);
-        let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
+        let (acceptor, certificate) = self_signed_acceptor();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let connections = Arc::new(AtomicUsize::new(0));
@@ -51,7 +43,7 @@ impl TestIssuer {
             settings: JwtSettings {
                 allowed_urls: Vec::new(),
                 allowed_networks: vec!["127.0.0.1/32".to_owned()],
-                ca_certificates: Some(issued.cert.pem()),
+                ca_certificates: Some(certificate),
             },
             connections,
         }
@@ -78,6 +70,8 @@ async fn respond(acceptor: &TlsAcceptor, stream: TcpStream, address: SocketAddr)
         |scheme: &str| format!(r#"{{"issuer":"a","jwks_uri":"{scheme}://{address}/keys"}}"#);
     let (status, body) = match head.split(' ').nth(1).unwrap_or_default() {
         "/keys" => ("200 OK", KEYS.to_owned()),
+        "/marked" => ("200 OK", format!("\u{feff}{KEYS}")),
+        "/nul" => ("200 OK", format!("\0{KEYS}")),
         "/discovery" => ("200 OK", discovery("https")),
         "/downgrade" => ("200 OK", discovery("http")),
         "/large" => ("200 OK", " ".repeat(MAX_BODY_BYTES + 1)),
@@ -94,6 +88,8 @@ async fn keys_come_only_from_a_trusted_server_and_the_named_issuer() {
     let issuer = TestIssuer::start().await;
     let cases = [
         ("/keys", "", KEYS),
+        ("/marked", "", KEYS),
+        ("/nul", "", "has a NUL character"),
         ("/discovery", "a", KEYS),
         ("/discovery", "b", "is for the issuer"),
         ("/discovery", "", "expected a JWK Set"),

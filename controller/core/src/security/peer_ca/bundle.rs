@@ -1,7 +1,6 @@
 //! The cluster's secrets as a transferable bundle, for a joining controller or a Kubernetes Secret.
 
 use std::path::Path;
-use std::str;
 
 use bytes::Bytes;
 use xds_api::maille::v1::SecretsResponse;
@@ -56,14 +55,14 @@ pub fn bundle_files(bundle: &SecretsResponse) -> [(&'static str, u32, Bytes); 5]
 }
 
 /// Builds a bundle from files stored elsewhere. The error names the first file that is missing or
-/// not UTF-8.
+/// not text.
 pub(super) fn bundle_from_files(
     file: impl Fn(&str) -> Option<Bytes>,
 ) -> Result<SecretsResponse, &'static str> {
     let bytes = |name: &'static str| file(name).ok_or(name);
     let text = |name: &'static str| -> Result<String, &'static str> {
         let bytes = bytes(name)?;
-        let text = str::from_utf8(&bytes).map_err(|_| name)?;
+        let text = xds_api::text::decode(&bytes).map_err(|_| name)?;
         Ok(text.trim().to_owned())
     };
     Ok(SecretsResponse {

@@ -235,7 +235,7 @@ pub(super) fn read_error(path: &Path, source: io::Error) -> SecretsError {
 
 pub(super) fn read_text(path: &Path) -> Result<String, SecretsError> {
     let bytes = read(path)?;
-    let text = String::from_utf8(bytes).map_err(|error| corrupt(path, error))?;
+    let text = xds_api::text::decode(&bytes).map_err(|error| corrupt(path, error))?;
     Ok(text.trim().to_owned())
 }
 

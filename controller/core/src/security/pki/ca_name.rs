@@ -1,9 +1,6 @@
 //! The fields by which verifiers find the CA that issued a certificate.
 
-use std::collections::BTreeSet;
-
 use rcgen::KeyIdMethod;
-use x509_parser::der_parser::asn1_rs::Tag;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -50,15 +47,5 @@ impl<'a> CaName<'a> {
                 .key_id()
                 .zip(other.key_id())
                 .is_none_or(|(own, other)| own == other)
-    }
-
-    /// Returns whether the subject has only single, distinct attributes in the usual string types.
-    pub(crate) fn is_simple(&self) -> bool {
-        let (subject, mut seen) = (self.0.subject(), BTreeSet::new());
-        let usual = [Tag::Utf8String, Tag::PrintableString, Tag::Ia5String];
-        subject.iter().all(|set| set.iter().count() == 1)
-            && subject.iter_attributes().all(|it| {
-                usual.contains(&it.attr_value().tag()) && seen.insert(it.attr_type().to_id_string())
-            })
     }
 }

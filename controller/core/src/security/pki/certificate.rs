@@ -7,7 +7,6 @@ use rcgen::{
     Issuer, KeyUsagePurpose, PublicKeyData, SanType, SerialNumber, SigningKey,
 };
 use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509Certificate};
 use xds_api::runtime::pem;
@@ -38,7 +37,7 @@ pub enum CertificateError {
     #[error("not a valid X.509 certificate: {0}")]
     Parse(String),
     #[error("not a valid PEM certificate file: {0}")]
-    Pem(String),
+    Pem(pem::PemError),
 }
 
 /// A certificate's role in a chain.
@@ -363,14 +362,14 @@ pub fn parse(der: &[u8]) -> Result<CertificateInfo, CertificateError> {
 
 /// Parses all certificates in `pem`. Fails if there are none.
 pub fn parse_pem(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
-    let damaged = || CertificateError::Pem("a BEGIN or END line is damaged or missing".to_owned());
-    let pem = zeroize::Zeroizing::new(xds_api::runtime::pem::normalize(pem).ok_or_else(damaged)?);
-    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    match parsed {
-        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        Ok(_) => Err(CertificateError::Pem("no certificates found".to_owned())),
-        Err(error) => Err(CertificateError::Pem(error.to_string())),
-    }
+    pem::parse_certificates(pem).map_err(CertificateError::Pem)
+}
+
+/// Like [`parse_pem`], for a file that Kubernetes may have mounted from a Secret or a ConfigMap.
+pub(crate) fn parse_mounted_pem(
+    pem: &[u8],
+) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
+    pem::stored::all(pem).map_or_else(|| parse_pem(pem), Ok)
 }
 
 /// Encodes certificates as concatenated PEM.

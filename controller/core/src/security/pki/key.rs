@@ -10,8 +10,7 @@ use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair
 use rcgen::PublicKeyData;
 use rustls::sign::{Signer, SigningKey};
 use rustls::{SignatureAlgorithm, SignatureScheme};
-use rustls_pki_types::SubjectPublicKeyInfoDer;
-use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer};
 use xds_api::runtime::pem;
 use zeroize::Zeroizing;
 
@@ -23,6 +22,8 @@ pub enum KeyError {
     Generate,
     #[error("not a PKCS#8 P-256 private key; convert it with `openssl pkcs8 -topk8 -nocrypt`")]
     Format,
+    #[error(transparent)]
+    Pem(#[from] pem::PemError),
 }
 
 /// A P-256 private key. aws-lc zeroizes it on drop.
@@ -49,8 +50,9 @@ impl P256Key {
 
     /// Parses a PEM-encoded PKCS#8 key.
     pub(crate) fn from_pem(pem: &[u8]) -> Result<Self, KeyError> {
-        let der = rustls_pki_types::PrivatePkcs8KeyDer::from_pem_slice(pem)
-            .map_err(|_| KeyError::Format)?;
+        let PrivateKeyDer::Pkcs8(der) = pem::parse_private_key(pem)? else {
+            return Err(KeyError::Format);
+        };
         Self::from_pkcs8(der.secret_pkcs8_der())
     }
 

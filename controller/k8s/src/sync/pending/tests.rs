@@ -63,7 +63,6 @@ fn with_pods(count: usize) -> (PendingChanges, TestLog) {
 #[test]
 fn new_pod_with_a_proxy_waits_for_the_inputs_of_its_policies() {
     let (mut pending, mut log) = with_pods(0);
-    (2..=PROTECTION_LEVEL).for_each(|level| log.set_level(level));
     let meshed = |name: &str, version| {
         let pod = controller_model::testing::observe::pod(name, source(name, version));
         let node = format!("node-{version}");
@@ -94,7 +93,6 @@ fn new_pod_with_a_proxy_waits_for_the_inputs_of_its_policies() {
 fn policies_precede_their_targets_and_a_replaced_pod_leaves_at_once() {
     use controller_model::testing::observe;
     let (mut pending, mut log) = with_pods(0);
-    (2..=PROTECTION_LEVEL).for_each(|level| log.set_level(level));
     let meshed = |uid| ObservedItem::Pod(Box::new(observe::pod("db-0", source(uid, 1))));
     pending.upsert(meshed("first"));
     commit_all(&mut pending, &mut log);
@@ -427,7 +425,7 @@ fn service_is_downgraded_until_the_feature_level_rises() {
 }
 
 #[test]
-fn fields_of_level_2_are_committed_only_once_the_level_has_risen() {
+fn draining_pods_and_node_ports_are_committed() {
     let (mut pending, mut log) = with_pods(0);
     let ObservedItem::Pod(mut draining) = pod("web-1", 1) else {
         unreachable!()
@@ -448,9 +446,6 @@ fn fields_of_level_2_are_committed_only_once_the_level_has_risen() {
         assert_eq!(mesh.services().len(), 1);
         (draining, mesh.node_ips().count(), mesh.node_ports().count())
     };
-    commit_all(&mut pending, &mut log);
-    assert_eq!(stored(&log), (false, 0, 0));
-    log.set_level(2);
     commit_all(&mut pending, &mut log);
     assert_eq!(stored(&log), (true, 1, 1));
     assert!(pending.is_empty());

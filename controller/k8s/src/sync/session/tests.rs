@@ -18,10 +18,9 @@ use crate::sync::metrics::KindLabels;
 use crate::sync::pending::ItemKey;
 use controller_core::consensus::testing::FakeConsensus;
 use controller_core::consensus::{Consensus, ConsensusError};
-use controller_model::command::SetLevel;
 use controller_model::testing::observe::{k8s_service, pod, source};
 use controller_model::{
-    AnyObject, Command, Instance, MeshMode, Name, ObjectKey, Observe, ObservedObject, Proposal,
+    AnyObject, Command, Instance, MeshMode, Name, ObjectKey, Observe, ObservedObject,
 };
 
 #[derive(Debug)]
@@ -283,20 +282,22 @@ async fn lower_versions_take_effect_after_an_etcd_restore() {
         ..Observe::default()
     }));
     let client = stub::stalling_client(|path, _| {
-        let (kind, item) = match path {
-            "/api/v1/namespaces" => ("NamespaceList", json!({"metadata": {"name": "shop"}})),
+        let (kind, items) = match path {
+            "/api/v1/namespaces" => ("NamespaceList", json!([{"metadata": {"name": "shop"}}])),
             "/api/v1/services" => {
                 let service = json!({
                     "metadata": {"namespace": "shop", "name": "web", "uid": "web", "resourceVersion": "400"},
                     "spec": {"clusterIPs": ["10.96.0.2"], "selector": {"app": "web"}, "ports": [{"port": 80}]},
                 });
-                ("ServiceList", service)
+                ("ServiceList", json!([service]))
             }
             _ if path.ends_with("?watch") => return None,
+            // A Service waits for the lists of policies.
+            _ if path.starts_with("/apis/maille.dev/") => ("List", json!([])),
             _ => return Some((StatusCode::NOT_FOUND, json!({}))),
         };
         let list = json!({
-            "apiVersion": "v1", "kind": kind, "metadata": {"resourceVersion": "500"}, "items": [item],
+            "apiVersion": "v1", "kind": kind, "metadata": {"resourceVersion": "500"}, "items": items,
         });
         Some((StatusCode::OK, list))
     });
@@ -375,7 +376,6 @@ async fn the_last_accepted_version_of_a_route_follows_its_grant() {
     );
     for (term, steps) in (1..).zip(terms) {
         let mut session = SyncSession::new(&syncer, term, "mesh.local".to_owned());
-        session.index.is_protected = true;
         for (events, is_permitted) in steps {
             session.handle_events(events, &log.current());
             session.follow_grants(&log.current());
@@ -405,23 +405,11 @@ impl AckSource for HungServer {
 #[tokio::test]
 async fn a_switch_that_waits_for_its_server_delays_only_what_must_follow_it() {
     let log = FakeConsensus::new();
-    let command = Command::SetLevel(SetLevel {
-        level: xds_api::node::LEVEL,
-    });
-    let proposal = Proposal {
-        author: String::new(),
-        client: String::new(),
-        sequence: 0,
-        time_millis: 0,
-        command,
-    };
-    log.propose(proposal).await.unwrap();
     let syncer = K8sSyncer {
         acks: Arc::new(HungServer),
         ..new_syncer(&log)
     };
     let mut session = SyncSession::new(&syncer, 1, "mesh.local".to_owned());
-    session.index.is_protected = true;
     let object = |kind: Kind, version, spec| {
         let object = json!({"apiVersion": kind.api_version(), "kind": kind.name(), "metadata": {"name": "web", "namespace": "shop"}, "spec": spec});
         let object = AnyObject::from_json(kind, &object.to_string()).unwrap();

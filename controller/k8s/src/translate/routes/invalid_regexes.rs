@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use xds_api::ingress::widen_regex;
 
 use super::{RouteOutcome, keep_first_headers, rule_index, service_parents};
+use controller_ingress::widen_regex;
 use controller_model::manifest::ManifestProblem;
 
 /// Parses a rejected route again, with each invalid expression widened to its literal start, and

@@ -16,19 +16,16 @@ use controller_model::manifest::{ManifestProblem, value};
 /// once each field is valid.
 const MAX_ATTEMPTS: usize = 3;
 
-/// Parses a route, and also returns why each invalid rule is invalid, by rule index. Without
-/// `keeps_targets`, such a rule has only its matches.
+/// Parses a route, and also returns why each invalid rule is invalid, by rule index.
 pub(super) fn parse_lenient(
     kind: Kind,
     metadata: &Metadata,
     mut spec: Value,
-    keeps_targets: bool,
 ) -> Result<(AnyObject, BTreeMap<usize, String>), Vec<ManifestProblem>> {
     let mut parsed = value::read(kind, metadata, &spec);
     let first = parsed.problems.clone();
     let mut reasons: BTreeMap<usize, Vec<String>> = BTreeMap::new();
-    let attempts = if keeps_targets { MAX_ATTEMPTS } else { 0 };
-    for attempt in 0..=attempts {
+    for attempt in 0..=MAX_ATTEMPTS {
         if parsed.problems.is_empty() {
             break;
         }
@@ -44,7 +41,7 @@ pub(super) fn parse_lenient(
             // A rule that is not a map has no matches, and a field may be named `rules[7]`.
             let rule = spec["rules"].get_mut(index).and_then(Value::as_object_mut);
             let rule = rule.ok_or_else(|| first.clone())?;
-            if attempt < attempts {
+            if attempt < MAX_ATTEMPTS {
                 keep_targets(rule, index, &problems);
             } else {
                 rule.retain(|field, value| field == "matches" && !value.is_null());

@@ -11,7 +11,7 @@ fn parse_with(grants: &ReferenceGrants, kind: Kind, spec: &Value) -> RouteOutcom
         namespace: "shop".to_owned(),
         ..Metadata::default()
     };
-    parse(kind, &metadata, spec, grants, RouteOptions::default())
+    parse(kind, &metadata, spec, grants, false)
 }
 
 fn accepted(kind: Kind, spec: &Value) -> AnyObject {
@@ -318,19 +318,12 @@ fn an_unsupported_rule_keeps_the_targets_of_its_policies() {
         "name": "admin", "filters": [rewrite],
         "backendRefs": [{"name": "web", "port": 80}, {"name": "next", "port": 80}],
     });
-    for (is_protected, expected) in [(false, json!({})), (true, kept)] {
-        let options = RouteOptions {
-            has_gateways: false,
-            is_protected,
-        };
-        let RouteOutcome::Accepted(route) =
-            parse(Kind::HttpRoute, &metadata, &spec, &grants, options)
-        else {
-            panic!("the route is rejected");
-        };
-        let mut stored: Value = serde_json::from_str(&route.to_json()).unwrap();
-        let rule = stored["spec"]["rules"][0].as_object_mut().unwrap();
-        assert!(rule.remove("refused").is_some());
-        assert_eq!(json!(rule), expected);
-    }
+    let RouteOutcome::Accepted(route) = parse(Kind::HttpRoute, &metadata, &spec, &grants, false)
+    else {
+        panic!("the route is rejected");
+    };
+    let mut stored: Value = serde_json::from_str(&route.to_json()).unwrap();
+    let rule = stored["spec"]["rules"][0].as_object_mut().unwrap();
+    assert!(rule.remove("refused").is_some());
+    assert_eq!(json!(rule), kept);
 }

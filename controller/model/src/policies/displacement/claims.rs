@@ -22,7 +22,7 @@ pub(super) enum Subject<'a> {
 }
 
 impl Mesh {
-    /// Like [`Self::policy_age`]. A `BackendTLSPolicy` has an age at every feature level.
+    /// Like [`Self::policy_age`], also for a `BackendTLSPolicy`.
     pub(super) fn claim_age(&self, kind: Kind, policy: &Name) -> (u64, Option<&str>) {
         let tls = self.backend_tls_policies().get(policy);
         match tls.filter(|_| kind == Kind::BackendTlsPolicy) {

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use xds_api::node::PROTECTION_LEVEL;
-
 use crate::kinds::Failover;
 use crate::policies::hops::ServicePortName;
 use crate::references::conditions::Condition;
@@ -111,8 +109,6 @@ impl Mesh {
             format!(
                 "{policy} protects it only in this mesh; export it with an equal policy in the other, and then set `routedBackends: EnforceWherePossible` here"
             )
-        } else if self.cluster_level() < PROTECTION_LEVEL {
-            format!("run `maille upgrade finalize`, or {remedy}")
         } else {
             remedy.to_owned()
         }

@@ -7,8 +7,6 @@
 
 use std::collections::BTreeSet;
 
-use xds_api::node::{PROTECTION_LEVEL, REVIEW_LEVEL};
-
 use super::{Assignment, Handover, Stage, WorkloadPort};
 use crate::command::{PutObject, StageObjects};
 use crate::kinds::{Object, PortRef, WorkloadSpec};
@@ -16,13 +14,6 @@ use crate::policies::extension::WorkloadPolicies;
 use crate::policies::hops::ServicePortName;
 use crate::policies::server_policy::ServerPolicy;
 use crate::{Affected, Command, Instance, Kind, Mesh, MeshMode, Name, ObjectKey, Rollout, State};
-
-impl Kind {
-    /// Returns whether objects of this kind decide which workloads get a policy's traffic.
-    pub const fn directs_traffic(self) -> bool {
-        self.is_route() || matches!(self, Self::Service | Self::Workload | Self::ListenerSet)
-    }
-}
 
 impl Command {
     /// Returns the written and deleted objects that decide which workloads get a policy's traffic.
@@ -50,9 +41,7 @@ impl Command {
 impl Mesh {
     /// Returns whether a command may need a handover. This is cheap, and false for most commands.
     pub fn may_need_handover(&self, command: &Command) -> bool {
-        let is_guarded = |name: &Name| {
-            self.level() >= PROTECTION_LEVEL && self.has_server_policies(&name.namespace)
-        };
+        let is_guarded = |name: &Name| self.has_server_policies(&name.namespace);
         if let Command::WriteObjects(write) = command
             && write.deletes.is_empty()
         {
@@ -244,8 +233,8 @@ impl<'a> Planner<'a> {
         let Some(policy) = self.stable_policy(key) else {
             return;
         };
-        let old = service_assignments(self.before, &policy.old, self.before.level());
-        let new = service_assignments(self.after, &policy.new, self.before.level());
+        let old = service_assignments(self.before, &policy.old);
+        let new = service_assignments(self.after, &policy.new);
         for (ours, theirs, is_gained) in [(&new, &old, true), (&old, &new, false)] {
             for (service, assignment) in ours {
                 let is_shared = theirs.iter().any(|(_, other)| other == assignment);
@@ -320,32 +309,26 @@ impl<'a> Planner<'a> {
     }
 
     fn finish(self, namespace: &str) -> Option<Handover> {
-        let mut handover = Handover {
+        let handover = Handover {
             name: Name::new(namespace, ""),
             assignments: self.assignments.into_iter().collect(),
             withheld: self.withheld.into_iter().collect(),
+            stage: Stage::Granting.into(),
+            services: self.services.into_iter().collect(),
             ..Handover::default()
         };
-        if self.before.level() >= REVIEW_LEVEL {
-            handover.set_stage(Stage::Granting);
-            handover.services.extend(self.services);
-        }
         (!handover.assignments.is_empty()).then_some(handover)
     }
 }
 
 /// Returns the Services that enforce a policy, each with its selector and target port.
-fn service_assignments(
-    mesh: &Mesh,
-    policy: &ServerPolicy<'_>,
-    level: u32,
-) -> Vec<(Name, Assignment)> {
+fn service_assignments(mesh: &Mesh, policy: &ServerPolicy<'_>) -> Vec<(Name, Assignment)> {
     let targeted = policy
         .target()
         .map(|target| mesh.enforcing_services(policy.name, target))
         .unwrap_or_default();
     let assignment = |service_port: ServicePortName| {
-        let is_extension = level >= REVIEW_LEVEL && !targeted.contains(&service_port);
+        let is_extension = !targeted.contains(&service_port);
         let (service, number) = service_port;
         let spec = mesh
             .service(&service)

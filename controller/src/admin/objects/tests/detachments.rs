@@ -7,7 +7,6 @@ const GATEWAY: &str = "{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway,
 #[tokio::test]
 async fn a_warning_names_only_a_policy_that_the_caller_may_view() {
     let mut fixture = Fixture::new();
-    fixture.set_level();
     let route = route("r", "web", "web", 80)
         .replace("kind: Service, name: web", "name: edge, namespace: edge");
     let policy = "{apiVersion: maille.dev/v1alpha1, kind: RateLimitPolicy, metadata: {name: p}, spec: {targetRef: {kind: HTTPRoute, name: r}, total: {requests: 1}}}";
@@ -28,7 +27,6 @@ async fn a_warning_names_only_a_policy_that_the_caller_may_view() {
 #[tokio::test]
 async fn a_peering_lists_the_exports_that_it_begins_to_share() {
     let fixture = Fixture::new();
-    fixture.set_level();
     let export =
         "{apiVersion: multicluster.x-k8s.io/v1alpha1, kind: ServiceExport, metadata: {name: web}}";
     fixture.apply(&(service("web") + export)).await.unwrap();
@@ -52,10 +50,4 @@ async fn a_peering_lists_the_exports_that_it_begins_to_share() {
     }
 }
 
-impl Fixture {
-    fn set_level(&self) {
-        let level = xds_api::node::LEVEL;
-        let command = Command::SetLevel(controller_model::command::SetLevel { level });
-        self.consensus.write(command);
-    }
-}
+impl Fixture {}

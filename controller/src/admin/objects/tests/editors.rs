@@ -1,15 +1,7 @@
 //! Tests of what the editor of one namespace can do to the others.
 
 use super::*;
-use controller_model::command::SetLevel;
 use controller_model::testing::upgrade::member;
-
-fn at_level(level: u32) -> Fixture {
-    let fixture = Fixture::new();
-    let command = Command::SetLevel(SetLevel { level });
-    fixture.consensus.write(command);
-    fixture
-}
 
 fn in_desk(kind: Kind, spec: &str) -> String {
     let version = kind.api_version();
@@ -21,7 +13,7 @@ fn in_desk(kind: Kind, spec: &str) -> String {
 #[tokio::test]
 async fn only_an_administrator_can_publish_a_host_local_address() {
     let workload = |ip: &str| in_desk(Kind::Workload, &format!("addresses: [10.0.0.1, '{ip}']"));
-    let mut fixture = at_level(4);
+    let mut fixture = Fixture::new();
     fixture.apply(&workload("127.0.0.1")).await.unwrap();
     fixture.principal = Principal::editor_of("desk");
     fixture.apply(&workload("10.0.0.2")).await.unwrap();
@@ -31,19 +23,17 @@ async fn only_an_administrator_can_publish_a_host_local_address() {
         let error = fixture.apply(&workload(address)).await.unwrap_err();
         assert_eq!(error.code(), Code::PermissionDenied, "{address}");
     }
-    let mut fixture = at_level(3);
-    fixture.principal = Principal::editor_of("desk");
-    fixture.apply(&workload("127.0.0.1")).await.unwrap();
 }
 
 #[tokio::test]
 async fn an_editor_cannot_finalize_an_upgrade() {
-    let mut fixture = at_level(3);
+    let mut fixture = Fixture::at_level(xds_api::node::LEVEL - 1);
     fixture.consensus.write(member(1, xds_api::node::LEVEL));
     let policy = in_desk(
-        Kind::AuthorizationPolicy,
-        "targetRef: {name: x}, routedBackends: Enforce, rules: [{}]",
+        Kind::RateLimitPolicy,
+        "targetRef: {name: x}, total: {requests: 5}",
     );
+    let policy = policy.replace("desk}", "desk, labels: {maille-test-this-level: a}}");
     let service = in_desk(Kind::Service, "ports: [{port: 80}]");
     let objects = format!("{service}\n---\n{policy}");
     fixture.request(&objects, "", 0, true).await.unwrap();
@@ -80,43 +70,37 @@ async fn a_reference_from_another_namespace_blocks_no_write() {
             format!("parentRefs: [{{{external}}}], rules: [{{}}]"),
         ),
     ] {
-        for level in [3, 4] {
-            let mut fixture = at_level(level);
-            fixture.apply(&objects).await.unwrap();
-            fixture.apply(&in_desk(kind, &spec)).await.unwrap();
-            fixture.principal = Principal::editor_of("default");
-            if level == 3 {
-                fixture.delete(target, "web").await.unwrap_err();
-                continue;
-            }
-            let check = |warnings: &[String]| {
-                let text = warnings.join("\n");
-                assert!(text.contains("other namespaces refer to"), "{spec}: {text}");
-                assert!(!text.contains("desk"), "{text}");
-            };
-            if target == "Service" {
-                let moved = service("web").replace("port: 80,", "port: 81,");
-                check(&fixture.apply(&moved).await.unwrap().warnings);
-                fixture.apply(&service("web")).await.unwrap();
-            }
-            check(&fixture.delete(target, "web").await.unwrap().warnings);
-            let state = fixture.consensus.current();
-            let faults = view::object_faults(state.mesh(), |key| key.name.namespace == "desk");
-            assert!(faults[0].message.contains("does not exist"), "{faults:?}");
-            let request = api::GetRequest {
-                kind: kind.name().to_owned(),
-                namespace: "desk".to_owned(),
-                ..Default::default()
-            };
-            let listed = fixture.objects.get(request).await.unwrap().objects;
-            assert!(listed[0].json.contains("does not exist"), "{listed:?}");
+        let mut fixture = Fixture::new();
+        fixture.apply(&objects).await.unwrap();
+        fixture.apply(&in_desk(kind, &spec)).await.unwrap();
+        fixture.principal = Principal::editor_of("default");
+        let check = |warnings: &[String]| {
+            let text = warnings.join("\n");
+            assert!(text.contains("other namespaces refer to"), "{spec}: {text}");
+            assert!(!text.contains("desk"), "{text}");
+        };
+        if target == "Service" {
+            let moved = service("web").replace("port: 80,", "port: 81,");
+            check(&fixture.apply(&moved).await.unwrap().warnings);
+            fixture.apply(&service("web")).await.unwrap();
         }
+        check(&fixture.delete(target, "web").await.unwrap().warnings);
+        let state = fixture.consensus.current();
+        let faults = view::object_faults(state.mesh(), |key| key.name.namespace == "desk");
+        assert!(faults[0].message.contains("does not exist"), "{faults:?}");
+        let request = api::GetRequest {
+            kind: kind.name().to_owned(),
+            namespace: "desk".to_owned(),
+            ..Default::default()
+        };
+        let listed = fixture.objects.get(request).await.unwrap().objects;
+        assert!(listed[0].json.contains("does not exist"), "{listed:?}");
     }
 }
 
 #[tokio::test]
 async fn a_match_that_a_shared_gateway_would_reject_is_not_stored() {
-    let (fixture, long) = (at_level(4), "a".repeat(70_000));
+    let (fixture, long) = (Fixture::new(), "a".repeat(70_000));
     let nested = format!("{}a{}", "(?:".repeat(250), ")".repeat(250));
     let regex = "type: RegularExpression";
     for (kind, condition) in [

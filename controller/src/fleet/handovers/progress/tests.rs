@@ -14,7 +14,6 @@ const DENY: &str = "{apiVersion: maille.dev/v1alpha1, kind: MeshSettings, metada
 /// Returns a mesh whose protected Service has just switched from `web` to `green`.
 fn switched(is_written: bool) -> TestLog {
     let mut log = TestLog::new();
-    log.set_level(xds_api::node::LEVEL);
     for name in ["web", "green"] {
         let mut server = instance(name, 1);
         server.labels.insert("app".to_owned(), name.to_owned());

@@ -97,7 +97,6 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let mut log = envoy::tests::mesh();
-        log.set_level(xds_api::node::LEVEL);
         let scoped = Instance {
             name: Name::new("till", "scoped"),
             addresses: vec!["10.0.0.9".to_owned()],

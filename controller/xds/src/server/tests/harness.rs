@@ -221,6 +221,7 @@ pub(super) fn claim() -> NodeInfo {
         service_account: "web".into(),
         agent: NATIVE_AGENT.into(),
         agent_version: "1.2.3".into(),
+        level: Some(xds_api::node::LEVEL),
         ..NodeInfo::default()
     }
 }

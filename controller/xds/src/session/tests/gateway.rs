@@ -23,7 +23,6 @@ spec: {selector: {app: web}, ports: [{port: 80, appProtocol: http}]}
 
 fn connect(dialect: Dialect, identity: &str) -> Fixture {
     let mut log = TestLog::new();
-    log.set_level(2);
     log.put(OBJECTS).into_result().unwrap();
     Fixture::with_dialect(dialect, log, "edge-1", identity)
 }

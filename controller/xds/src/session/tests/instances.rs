@@ -1,6 +1,5 @@
 //! A client receives policies only while they derive from its own instance.
 
-use xds_api::node::PROTECTION_LEVEL;
 use xds_api::workload_digest::WorkloadDigest;
 
 use super::*;
@@ -19,12 +18,6 @@ fn host(app: &str, generation: u64) -> Instance {
         identity: "spiffe://test.mesh/ns/shop/sa/web".to_owned(),
         ..instance("web-1", generation)
     }
-}
-
-fn log_at(level: u32) -> TestLog {
-    let mut log = TestLog::new();
-    (2..=level).for_each(|level| log.set_level(level));
-    log
 }
 
 fn connect(log: TestLog, identity: &str, instance: InstanceClaim) -> Fixture {
@@ -46,29 +39,27 @@ fn run(fixture: &mut Fixture, command: Command) -> Vec<String> {
 
 #[test]
 fn workload_object_alone_yields_no_policies() {
-    for (level, unregistered) in [(PROTECTION_LEVEL - 1, SENT), (PROTECTION_LEVEL, REMOVED)] {
-        let mut log = log_at(level);
-        let workload = "apiVersion: maille.dev/v1alpha1\nkind: Workload\n\
-                        metadata: {name: web-1, namespace: shop}\nspec: {serviceAccount: web}\n";
-        log.put(workload).into_result().unwrap();
-        let host = host("web", 1);
-        let mut fixture = connect(log, &host.identity, InstanceClaim::Any);
-        assert_eq!(fixture.drain(), [unregistered]);
-        assert_eq!(fixture.session.lacks_instance(), unregistered == REMOVED);
-        let removals = vec![InstanceRemoval {
-            name: host.name.clone(),
-            generation: 1,
-        }];
-        assert_eq!(run(&mut fixture, Command::Register(host)), [SENT]);
-        assert!(!fixture.session.lacks_instance());
-        let withdrawal = Command::RemoveInstances(RemoveInstances { removals });
-        assert_eq!(run(&mut fixture, withdrawal), [unregistered]);
-    }
+    let mut log = TestLog::new();
+    let workload = "apiVersion: maille.dev/v1alpha1\nkind: Workload\n\
+                    metadata: {name: web-1, namespace: shop}\nspec: {serviceAccount: web}\n";
+    log.put(workload).into_result().unwrap();
+    let host = host("web", 1);
+    let mut fixture = connect(log, &host.identity, InstanceClaim::Any);
+    assert_eq!(fixture.drain(), [REMOVED]);
+    assert!(fixture.session.lacks_instance());
+    let removals = vec![InstanceRemoval {
+        name: host.name.clone(),
+        generation: 1,
+    }];
+    assert_eq!(run(&mut fixture, Command::Register(host)), [SENT]);
+    assert!(!fixture.session.lacks_instance());
+    let withdrawal = Command::RemoveInstances(RemoveInstances { removals });
+    assert_eq!(run(&mut fixture, withdrawal), [REMOVED]);
 }
 
 #[test]
 fn host_gets_no_policies_of_a_process_with_other_labels() {
-    let (mut log, own) = (log_at(PROTECTION_LEVEL), host("web", 2));
+    let (mut log, own) = (TestLog::new(), host("web", 2));
     let predecessor = Command::Register(host("old", 1));
     log.run(predecessor).into_result().unwrap();
     let digest = WorkloadDigest::new(&own.labels, [("http", 8080)].into_iter());
@@ -81,7 +72,7 @@ fn host_gets_no_policies_of_a_process_with_other_labels() {
 
 #[test]
 fn pod_gets_no_policies_of_another_with_its_name() {
-    let mut log = log_at(PROTECTION_LEVEL);
+    let mut log = TestLog::new();
     log.run(Command::Observe(shop(1))).into_result().unwrap();
     let identity = pod("web-1", source("p1", 1)).identity;
     let mut fixture = connect(log, &identity, InstanceClaim::Pod("p2".to_owned()));

@@ -5,8 +5,7 @@ use super::*;
 const SETTINGS: &str = "{tracing: {collector: {name: api, namespace: shop, port: 80}}}";
 
 fn envoy_fixture() -> Fixture {
-    let mut log = envoy::tests::mesh();
-    log.set_level(2);
+    let log = envoy::tests::mesh();
     let identity = "spiffe://test.mesh/ns/shop/sa/envoy";
     let mut fixture = Fixture::with_dialect(Dialect::Envoy, log, "web-4", identity);
     fixture.request(TypeUrl::Cluster, &[]);

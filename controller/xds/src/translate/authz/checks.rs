@@ -2,12 +2,10 @@
 
 use xds_api::auth::ALL_HEADERS;
 use xds_api::maille::v1::{self, auth_check, external_auth::Authorizer};
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::jwt::missing_token;
 use crate::translate::route::server_side::RequestPattern;
 use controller_model::gateway::GatewayPolicies;
-use controller_model::kinds::external_auth_policy::AUTH_LEVEL;
 use controller_model::kinds::jwt_policy::JwtExemption;
 use controller_model::kinds::route::http::external_auth::{AuthProtocol, ExternalAuth};
 use controller_model::kinds::{BasicAuthPolicySpec, ExternalAuthPolicySpec};
@@ -25,24 +23,6 @@ pub(crate) fn gateway_checks(mesh: &Mesh, policies: &GatewayPolicies<'_>) -> Vec
         .auth_filter
         .map(|it| filter_check(mesh, it.0, it.1));
     [basic, external, filter].into_iter().flatten().collect()
-}
-
-/// Replaces the checks with deny rules if the proxy's feature level is too low for them.
-pub(crate) fn checks_at_level(
-    mesh: &Mesh,
-    checks: Vec<v1::AuthCheck>,
-    rules: &mut Vec<v1::AuthorizationRule>,
-) -> Vec<v1::AuthCheck> {
-    if mesh.level() >= AUTH_LEVEL {
-        return checks;
-    }
-    // With its exemptions, a rule would let any request with a valid token pass.
-    let requests = checks.into_iter().flat_map(|check| check.requests);
-    rules.extend(requests.map(|rule| v1::AuthorizationRule {
-        conditions: None,
-        ..rule
-    }));
-    Vec::new()
 }
 
 /// Builds the check of an `ExternalAuthPolicy` for the requests that match any of `patterns`.
@@ -67,7 +47,7 @@ fn filter_check(mesh: &Mesh, route: &ObjectKey, filter: &ExternalAuth) -> v1::Au
     };
     let mut message = external(mesh, route, &spec);
     message.max_body_bytes = filter.forward_body.max_size;
-    message.follows_gateway_api = mesh.level() >= PROTECTION_LEVEL;
+    message.follows_gateway_api = true;
     // Gateway API's default.
     if !message.is_grpc && message.response_headers.is_empty() {
         message.response_headers.push(ALL_HEADERS.to_owned());
@@ -130,14 +110,6 @@ pub(crate) fn external(
     let default_method = http.check_path.as_ref().map(|_| "GET");
     let method = http.method.as_deref().or(default_method);
     let sign_in_url = http.sign_in_url.as_deref().map(with_return_url);
-    // An older proxy fails the request for this variable. Browsers reach a login with GET.
-    let sign_in_url = sign_in_url.map(|url| {
-        if mesh.level() >= PROTECTION_LEVEL {
-            return url;
-        }
-        url.replace("${request_method}", "GET")
-            .replace("$request_method", "GET")
-    });
     v1::ExternalAuth {
         authorizer: Some(authorizer),
         is_grpc,
@@ -150,7 +122,7 @@ pub(crate) fn external(
         response_headers: lower_case(&http.allowed_response_headers),
         sign_in_url: sign_in_url.unwrap_or_default(),
         max_body_bytes: 0,
-        checks_all_readings: mesh.level() >= PROTECTION_LEVEL,
+        checks_all_readings: true,
         follows_gateway_api: false,
     }
 }

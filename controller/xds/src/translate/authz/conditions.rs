@@ -17,14 +17,12 @@ use xds_api::envoy::config::route::v3::header_matcher::HeaderMatchSpecifier;
 use xds_api::envoy::r#type::matcher::v3::StringMatcher;
 use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 use xds_api::maille::v1::AuthorizationRule;
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::rbac::{
     TRAVERSAL_PATTERN, deny_path_matchers, identity_patterns, path_rule, pattern, permission_set,
 };
 use super::{authenticated_peer, to_principal};
 use crate::scope::Dialect;
-use crate::translate::STABLE_POLICIES_LEVEL;
 use crate::translate::messages::{exact_matcher, regex_matcher, string_matcher, uint32};
 use controller_model::Mesh;
 
@@ -38,26 +36,6 @@ const PRINTABLE: &str = r"[\t -~]*";
 const SINGLE_VALUE: &str = r"[\t -+\x2d-~]*";
 /// The header with which Rails lets a POST stand for another method.
 pub(crate) const METHOD_OVERRIDE: &str = "x-http-method-override";
-
-/// The client that evaluates the rules.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RbacClient {
-    pub(crate) dialect: Dialect,
-    /// Whether it is an Envoy at [`STABLE_POLICIES_LEVEL`]. A gRPC call has one method and path.
-    pub(crate) is_current_envoy: bool,
-    /// Whether the mesh is at [`PROTECTION_LEVEL`].
-    pub(crate) is_protected: bool,
-}
-
-impl RbacClient {
-    pub(crate) fn new(mesh: &Mesh, dialect: Dialect) -> Self {
-        Self {
-            dialect,
-            is_current_envoy: dialect == Dialect::Envoy && mesh.level() >= STABLE_POLICIES_LEVEL,
-            is_protected: mesh.level() >= PROTECTION_LEVEL,
-        }
-    }
-}
 
 /// The interpretations of a request that must match a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,12 +111,7 @@ fn networks(list: &[String]) -> Vec<Principal> {
 }
 
 /// Builds the permissions for a rule's conditions on the request. All must match.
-pub(super) fn request_rules(
-    rule: &AuthorizationRule,
-    denies: bool,
-    client: RbacClient,
-) -> Vec<Rule> {
-    let dialect = client.dialect;
+pub(super) fn request_rules(rule: &AuthorizationRule, denies: bool, dialect: Dialect) -> Vec<Rule> {
     let Some(conditions) = &rule.conditions else {
         return Vec::new();
     };
@@ -148,8 +121,8 @@ pub(super) fn request_rules(
         (Interpretations::All, Interpretations::Any)
     };
     let mut all = vec![
-        methods(&conditions.not_methods, excluded, client).map(not),
-        paths(&conditions.not_paths, excluded, client).map(not),
+        methods(&conditions.not_methods, excluded, dialect).map(not),
+        paths(&conditions.not_paths, excluded, dialect).map(not),
         hosts(&conditions.hosts, listed),
         hosts(&conditions.not_hosts, excluded).map(not),
     ];
@@ -157,12 +130,12 @@ pub(super) fn request_rules(
         all.push(values(&header.name, &header.values, listed, dialect));
         all.push(values(&header.name, &header.not_values, excluded, dialect).map(not));
     }
-    let token = token::request_rules(conditions, denies, client);
+    let token = token::request_rules(conditions, denies, dialect);
     all.into_iter().flatten().chain(token).collect()
 }
 
 /// Matches the methods of a list. Returns `None` for an empty one.
-pub(super) fn methods(list: &[String], mode: Interpretations, client: RbacClient) -> Option<Rule> {
+pub(super) fn methods(list: &[String], mode: Interpretations, dialect: Dialect) -> Option<Rule> {
     let method = |method: &str| {
         let matcher = StringMatcher {
             // Some servers treat `delete` as DELETE.
@@ -172,7 +145,8 @@ pub(super) fn methods(list: &[String], mode: Interpretations, client: RbacClient
         header_matches(":method", matcher)
     };
     let mut listed: Vec<Rule> = list.iter().map(|name| method(name)).collect();
-    if !client.is_current_envoy || list.is_empty() {
+    // A gRPC call has only one method.
+    if dialect != Dialect::Envoy || list.is_empty() {
         return any_of(listed);
     }
     let has = |name: &str| list.iter().any(|listed| listed == name);
@@ -188,15 +162,15 @@ pub(super) fn methods(list: &[String], mode: Interpretations, client: RbacClient
     let implied = has("GET").then_some("HEAD");
     listed.extend(implied.map(method));
     let names = list.iter().map(String::as_str).chain(implied);
-    overrides.extend(names.map(|name| any_element_matches(METHOD_OVERRIDE, name, client.dialect)));
+    overrides.extend(names.map(|name| any_element_matches(METHOD_OVERRIDE, name, dialect)));
     listed.push(all_of(vec![method("POST"), any_of(overrides)?]));
     any_of(listed)
 }
 
-fn paths(list: &[String], mode: Interpretations, client: RbacClient) -> Option<Rule> {
+fn paths(list: &[String], mode: Interpretations, dialect: Dialect) -> Option<Rule> {
     let exact = |path: &String| string_matcher(pattern(path, "/"));
     let matchers: Vec<StringMatcher> = match mode {
-        Interpretations::Any => deny_path_matchers(list, client),
+        Interpretations::Any => deny_path_matchers(list, dialect),
         Interpretations::All => list.iter().map(exact).collect(),
     };
     let matches = any_of(matchers.into_iter().map(path_rule).collect())?;

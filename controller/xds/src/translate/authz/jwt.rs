@@ -11,15 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use xds_api::maille::v1;
 use xds_api::maille::v1::authorization_rule::Action;
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::conditions::token::{token_cookies, token_headers};
 use super::port_policies::{PortPolicies, SelectingPolicy};
 use super::rules::with_encoded_paths;
 use controller_model::kinds::JwtPolicySpec;
 use controller_model::kinds::jwt_policy::{
-    ClaimCondition, ClaimHeader, JWT_EXTENSIONS_LEVEL, JWT_POLICY_LEVEL, JwtExemption, JwtIssuer,
-    TokenSource,
+    ClaimCondition, ClaimHeader, JwtExemption, JwtIssuer, TokenSource,
 };
 use controller_model::policies::server_policy::ServerSpec;
 use controller_model::{Mesh, Name};
@@ -150,13 +148,8 @@ pub(super) fn missing_token<'a>(
     }
 }
 
-/// Builds the verification for a native proxy, or `None` if its feature level is too low. A proxy
-/// that would accept the wrong tokens gets no issuers, and still removes forged claim headers.
-pub(crate) fn verification(
-    mesh: &Mesh,
-    name: &Name,
-    spec: &JwtPolicySpec,
-) -> Option<v1::JwtVerification> {
+/// Builds the verification for a native proxy.
+pub(crate) fn verification(mesh: &Mesh, name: &Name, spec: &JwtPolicySpec) -> v1::JwtVerification {
     let issuer = |issuer: &JwtIssuer| v1::JwtIssuer {
         issuer: issuer.issuer.clone(),
         audiences: issuer.audiences.clone(),
@@ -177,18 +170,12 @@ pub(crate) fn verification(
             cookie: source.cookie.clone().unwrap_or_default(),
         }
     };
-    let mut message = v1::JwtVerification {
+    v1::JwtVerification {
+        issuers: spec.issuers.iter().map(issuer).collect(),
         claim_headers: spec.claim_headers.iter().map(header).collect(),
-        ..Default::default()
-    };
-    let is_current = mesh.level() >= JWT_EXTENSIONS_LEVEL;
-    let checks_types = mesh.level() >= PROTECTION_LEVEL || spec.token_types_field().is_none();
-    if checks_types && (is_current || spec.extended_field().is_none()) {
-        message.issuers = spec.issuers.iter().map(issuer).collect();
-        message.token_sources = spec.token_sources.iter().map(source).collect();
-        message.closes_streams_on_expiry = spec.close_streams_on_expiry && is_current;
+        token_sources: spec.token_sources.iter().map(source).collect(),
+        closes_streams_on_expiry: spec.close_streams_on_expiry,
     }
-    (mesh.level() >= JWT_POLICY_LEVEL).then_some(message)
 }
 
 /// Translates a condition of an `AuthorizationPolicy`.

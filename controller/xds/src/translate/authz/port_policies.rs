@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use xds_api::node::PROTECTION_LEVEL;
-
 use super::route_scope::RouteScope;
 use super::rules::targeted_ports;
 use crate::translate::route::server_side::RequestPattern;
@@ -116,9 +114,7 @@ impl<'a, S> PortPolicies<'a, S> {
             let selecting = scopes.iter().filter(|(_, scope)| scope.covers(port));
             let ranked = mesh.rank_policies(selecting.map(|(policy, _)| *policy).collect());
             // A displaced policy still requires a token where it would have.
-            let displaced = ranked.unverified.iter();
-            let displaced = displaced.filter(|_| mesh.cluster_level() >= PROTECTION_LEVEL);
-            let applied = ranked.applied.iter().chain(displaced);
+            let applied = ranked.applied.iter().chain(&ranked.unverified);
             (port, applied.map(|it| it.name).collect())
         });
         Self {

@@ -12,7 +12,7 @@ use xds_api::envoy::r#type::matcher::v3::{PathMatcher, StringMatcher, path_match
 use xds_api::maille::v1::AuthorizationRule;
 use xds_api::maille::v1::authorization_rule::Action;
 
-use super::conditions::{Interpretations, RbacClient};
+use super::conditions::Interpretations;
 use super::rules::WorkloadRules;
 use super::{
     any_peer, authenticated_peer, conditions, rbac_policy, repeated_headers, revoked, to_principal,
@@ -31,12 +31,11 @@ pub(crate) fn enforced_rules(mesh: &Mesh, filter: &AuthzName, dialect: Dialect) 
     let policies = if filter.is_deny {
         let mut policies = policies(mesh, filter, &rules, Action::Deny, dialect);
         policies.extend(revoked::policies(mesh, dialect));
-        let client = RbacClient::new(mesh, dialect);
-        policies.extend(deny_traversal(filter, &rules, client));
-        policies.extend(deny_relative_paths(filter, &rules, client));
-        policies.extend(deny_plaintext(mesh, filter, client));
+        policies.extend(deny_traversal(filter, &rules));
+        policies.extend(deny_relative_paths(filter, &rules, dialect));
+        policies.extend(deny_plaintext(mesh, filter, dialect));
         if let Some(jwt) = rules.jwt.for_port(filter.port).filter(|_| filter.is_http) {
-            policies.extend(conditions::forgery::policies(jwt.spec, client));
+            policies.extend(conditions::forgery::policies(jwt.spec, dialect));
         }
         if filter.is_http {
             let applied = rules.auth.for_port(filter.port);
@@ -85,8 +84,7 @@ fn policies(
         rules.for_connections(filter.port)
     };
     applied.retain(|rule| rule.action() == action);
-    let client = RbacClient::new(mesh, dialect);
-    let translate = |rule: &AuthorizationRule| policy(mesh, rule, filter, client);
+    let translate = |rule: &AuthorizationRule| policy(mesh, rule, filter, dialect);
     let mut policies = BTreeMap::new();
     for (number, rule) in applied.iter().enumerate() {
         let Some(mut translated) = translate(rule) else {
@@ -135,10 +133,10 @@ fn policy(
     mesh: &Mesh,
     rule: &AuthorizationRule,
     filter: &AuthzName,
-    client: RbacClient,
+    dialect: Dialect,
 ) -> Option<Policy> {
     let permission = if filter.is_http {
-        request_rule(rule, filter.is_deny, client)
+        request_rule(rule, filter.is_deny, dialect)
     } else if filter.is_deny || !has_http_conditions(rule) {
         permission::Rule::Any(true)
     } else {
@@ -161,15 +159,11 @@ pub(crate) const TRAVERSAL_PATTERN: &str =
 /// Denies hidden path traversal if a rule allows a path prefix, or if an authorizer checks the
 /// request. Envoy treats the sequence as part of a segment, but the application or the authorizer
 /// may use it to leave the prefix.
-fn deny_traversal(
-    filter: &AuthzName,
-    rules: &WorkloadRules<'_>,
-    client: RbacClient,
-) -> Option<(String, Policy)> {
+fn deny_traversal(filter: &AuthzName, rules: &WorkloadRules<'_>) -> Option<(String, Policy)> {
     let allows_prefix = |rule: &AuthorizationRule| {
         rule.action() == Action::Allow && rule.paths.iter().any(|path| path.ends_with('*'))
     };
-    let is_checked = client.is_protected && !rules.auth.for_port(filter.port).is_empty();
+    let is_checked = !rules.auth.for_port(filter.port).is_empty();
     let rules = rules.for_port(filter.port);
     (filter.is_http && (is_checked || rules.iter().any(allows_prefix)))
         .then(|| ("hidden/paths".to_owned(), path_policy(TRAVERSAL_PATTERN)))
@@ -185,13 +179,11 @@ pub(crate) fn path_policy(pattern: &str) -> Policy {
 fn deny_relative_paths(
     filter: &AuthzName,
     rules: &WorkloadRules<'_>,
-    client: RbacClient,
+    dialect: Dialect,
 ) -> Option<(String, Policy)> {
     let is_enforced =
         |rule: &AuthorizationRule| matches!(rule.action(), Action::Allow | Action::Deny);
-    let is_needed = client.is_protected
-        && client.dialect == Dialect::Grpc
-        && rules.for_port(filter.port).iter().any(is_enforced);
+    let is_needed = dialect == Dialect::Grpc && rules.for_port(filter.port).iter().any(is_enforced);
     is_needed.then(|| {
         let is_absolute = path_rule(string_matcher(MatchPattern::Prefix("/".to_owned())));
         let policy = rbac_policy(conditions::not(is_absolute), vec![any_peer()]);
@@ -201,9 +193,8 @@ fn deny_relative_paths(
 
 /// Denies plaintext on a strict port. Envoy accepts no new such connections there, but serves the
 /// open ones until they have drained.
-fn deny_plaintext(mesh: &Mesh, filter: &AuthzName, client: RbacClient) -> Option<(String, Policy)> {
-    let is_needed = client.is_protected
-        && client.dialect == Dialect::Envoy
+fn deny_plaintext(mesh: &Mesh, filter: &AuthzName, dialect: Dialect) -> Option<(String, Policy)> {
+    let is_needed = dialect == Dialect::Envoy
         && mtls_at(mesh, &filter.workload, filter.port) == Some(MtlsMode::Strict);
     is_needed.then(|| {
         let meshed = authenticated_peer(string_matcher(pattern("*", "spiffe://")));
@@ -213,32 +204,28 @@ fn deny_plaintext(mesh: &Mesh, filter: &AuthzName, client: RbacClient) -> Option
     })
 }
 
+/// The spellings of the character that starts the parameters of a path segment.
+const PARAMETER_SEPARATORS: [&str; 2] = [";", "%3b"];
+
 /// Returns matchers for everything that a server may treat as one of the denied paths. Many servers
 /// ignore case in paths (Express, ASP.NET), and Rails a format such as `.json`.
-pub(super) fn deny_path_matchers(paths: &[String], client: RbacClient) -> Vec<StringMatcher> {
+pub(super) fn deny_path_matchers(paths: &[String], dialect: Dialect) -> Vec<StringMatcher> {
     let caseless = |pattern| StringMatcher {
         ignore_case: true,
         ..string_matcher(pattern)
     };
-    let separators: &[&str] = if client.is_protected {
-        &[";", "%3b"]
-    } else {
-        &[";"]
-    };
-    let variants = paths
-        .iter()
-        .flat_map(|path| path_variants(path, separators));
+    let variants = paths.iter().flat_map(|path| path_variants(path));
     let exact = paths.iter().filter(|path| !path.ends_with('*'));
     let names = exact.map(|path| path.trim_end_matches('/'));
-    let names = names.filter(|name| client.is_current_envoy && !name.is_empty());
+    let names = names.filter(|name| dialect == Dialect::Envoy && !name.is_empty());
     let variants = variants.chain(names.map(|name| MatchPattern::Prefix(format!("{name}."))));
-    let evasion = (!paths.is_empty()).then(|| evasion_matcher(paths, separators));
+    let evasion = (!paths.is_empty()).then(|| evasion_matcher(paths));
     variants.map(caseless).chain(evasion).collect()
 }
 
 /// Returns a path as configured, with its trailing `/` toggled if it is exact, and with parameters
-/// after each segment. Parameters start with one of `separators`.
-fn path_variants(path: &str, separators: &[&str]) -> Vec<MatchPattern> {
+/// after each segment.
+fn path_variants(path: &str) -> Vec<MatchPattern> {
     let configured = path.trim_end_matches('*');
     let name = configured.trim_end_matches('/');
     let is_exact = configured == path && !name.is_empty();
@@ -253,7 +240,7 @@ fn path_variants(path: &str, separators: &[&str]) -> Vec<MatchPattern> {
     let last = (is_exact && name == configured).then_some(name.len());
     let ends = inner.filter(|end| *end > 0).chain(last);
     let with_parameters = ends.flat_map(|end| {
-        let separators = separators.iter();
+        let separators = PARAMETER_SEPARATORS.iter();
         separators.map(move |it| MatchPattern::Prefix(format!("{}{it}", &configured[..end])))
     });
     [pattern(path, "/")]
@@ -266,7 +253,7 @@ fn path_variants(path: &str, separators: &[&str]) -> Vec<MatchPattern> {
 /// Matches paths that could bypass a deny rule: those that percent-encode one of its characters,
 /// and those with parameters but no segment name (`/;a/`, `/..;/`). Envoy decodes only unreserved
 /// characters, and an application may decode more.
-fn evasion_matcher(paths: &[String], separators: &[&str]) -> StringMatcher {
+fn evasion_matcher(paths: &[String]) -> StringMatcher {
     let configured = paths
         .iter()
         .flat_map(|path| path.trim_end_matches('*').bytes());
@@ -277,8 +264,8 @@ fn evasion_matcher(paths: &[String], separators: &[&str]) -> StringMatcher {
         .map(|byte| format!("{byte:02x}"))
         .collect();
     let codes: Vec<String> = codes.into_iter().collect();
-    let unnamed = separators.iter().map(|it| format!("/[.]{{0,2}}{it}"));
-    let (codes, unnamed) = (codes.join("|"), Vec::from_iter(unnamed).join("|"));
+    let unnamed = PARAMETER_SEPARATORS.map(|it| format!("/[.]{{0,2}}{it}"));
+    let (codes, unnamed) = (codes.join("|"), unnamed.join("|"));
     regex_matcher(format!("(?i).*(?:%(?:{codes})|{unnamed}).*"))
 }
 
@@ -289,11 +276,11 @@ pub(super) fn path_rule(text: StringMatcher) -> permission::Rule {
 }
 
 /// Builds the rule that matches requests that meet all of a rule's conditions.
-fn request_rule(rule: &AuthorizationRule, denies: bool, client: RbacClient) -> permission::Rule {
+fn request_rule(rule: &AuthorizationRule, denies: bool, dialect: Dialect) -> permission::Rule {
     let (mode, paths) = if denies {
         (
             Interpretations::Any,
-            deny_path_matchers(&rule.paths, client),
+            deny_path_matchers(&rule.paths, dialect),
         )
     } else {
         let matcher = |path: &String| string_matcher(pattern(path, "/"));
@@ -302,10 +289,10 @@ fn request_rule(rule: &AuthorizationRule, denies: bool, client: RbacClient) -> p
             rule.paths.iter().map(matcher).collect(),
         )
     };
-    let methods = conditions::methods(&rule.methods, mode, client);
+    let methods = conditions::methods(&rule.methods, mode, dialect);
     let paths = conditions::any_of(paths.into_iter().map(path_rule).collect());
     let mut all: Vec<_> = methods.into_iter().chain(paths).collect();
-    all.extend(conditions::request_rules(rule, denies, client));
+    all.extend(conditions::request_rules(rule, denies, dialect));
     if all.is_empty() {
         return permission::Rule::Any(true);
     }

@@ -16,7 +16,6 @@ use crate::scope::Dialect;
 use crate::translate::messages::{METADATA_KEY, exact_matcher, extension, pack, string_struct};
 use controller_capabilities::Feature;
 use controller_model::Mesh;
-use controller_model::kinds::peering::PEERING_LEVEL;
 
 /// Returns the revoked workload identities, under every name of the trust domain.
 pub(crate) fn identities(mesh: &Mesh) -> impl Iterator<Item = String> {
@@ -45,7 +44,7 @@ pub fn revoked_peers(mesh: &Mesh) -> Revoked {
 /// enough.
 pub(crate) fn validator(mesh: &Mesh) -> Option<TypedExtensionConfig> {
     let (revoked, meshes) = (revoked_peers(mesh), mesh.peered_meshes());
-    if (meshes.is_empty() && mesh.added_domains().is_empty()) || mesh.level() < PEERING_LEVEL {
+    if meshes.is_empty() && mesh.added_domains().is_empty() {
         return (revoked != Revoked::default()).then(|| extension(METADATA_KEY, pack(&revoked)));
     }
     let domains = meshes.iter().map(|peered| PeeredDomain {

@@ -5,27 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use xds_api::maille::v1;
 use xds_api::maille::v1::authorization_rule::Action as RuleAction;
-use xds_api::node::{PROTECTION_LEVEL, REVIEW_LEVEL};
 
 use super::external::WorkloadAuthPolicies;
 use super::jwt::{WorkloadJwtPolicies, claim_condition};
 use super::port_policies::PortScope;
 use super::route_scope::unenforceable_policies;
-use crate::translate::route::server_side::RequestPattern;
 use controller_model::kinds::authorization_policy::{
-    Action, AuthorizationPolicySpec, AuthorizationRule, CERTIFICATE_CONDITION_LEVEL,
-    HeaderCondition, Operation, Source,
+    Action, AuthorizationPolicySpec, AuthorizationRule, HeaderCondition, Operation, Source,
 };
 use controller_model::kinds::fields::metadata::selects;
-use controller_model::kinds::jwt_policy::{JWT_EXTENSIONS_LEVEL, is_nested_claim, is_suffix};
 use controller_model::kinds::mesh_settings::DefaultAuthorization;
 use controller_model::kinds::policy_target::PolicyTarget;
 use controller_model::kinds::{Kind, ServicePort};
 use controller_model::policies::server_policy::{ServerPolicy, ServerSpec};
 use controller_model::{Mesh, Name};
-
-/// The feature level from which native sidecars know `AuthorizationRule.conditions`.
-const CONDITIONS_LEVEL: u32 = 2;
 
 /// A policy that selects the workload.
 #[derive(Debug)]
@@ -138,14 +131,6 @@ impl<'a> WorkloadRules<'a> {
     /// Returns the rules for the ports that no policy mentions.
     pub(crate) fn for_other_ports(&self) -> Vec<v1::AuthorizationRule> {
         self.rules(None)
-    }
-
-    /// Builds the rule that closes those ports if they need a token or a check, for a sidecar that
-    /// can enforce these only on listed ports.
-    pub(crate) fn deny_other_ports(&self) -> Option<v1::AuthorizationRule> {
-        let jwt = self.jwt.for_port(None).map(|it| it.name);
-        let name = jwt.or_else(|| self.auth.for_port(None).first().map(|it| it.name))?;
-        Some(RequestPattern::default().deny_rule(name))
     }
 
     fn rules(&self, port: Option<u16>) -> Vec<v1::AuthorizationRule> {
@@ -262,9 +247,6 @@ pub(crate) fn draining_rules(
     workload: &Name,
 ) -> BTreeMap<u16, Vec<v1::AuthorizationRule>> {
     let mut by_port = BTreeMap::<u16, Vec<_>>::new();
-    if mesh.level() < REVIEW_LEVEL {
-        return by_port;
-    }
     for (policy, port) in mesh.draining_policies(workload) {
         if let ServerSpec::Authorization(spec) = policy.spec {
             let rules = WorkloadRules::from_policies(mesh, &[(policy.name, spec)]);
@@ -295,13 +277,13 @@ pub fn rule_number(mesh: &Mesh, policy: &Name, port: u16, nth: usize) -> Option<
     };
     let rules = applied.spec.rules.iter().enumerate();
     let mut numbers = rules.flat_map(|(number, rule)| {
-        let expanded = at_level(applied.expand(mesh, rule, Some(port)), mesh);
+        let expanded = applied.expand(mesh, rule, Some(port));
         std::iter::repeat_n(number, expanded.len())
     });
     numbers.nth(nth)
 }
 
-/// Returns `None` if there are no conditions, so that the rule has its level 1 encoding.
+/// Builds a rule's conditions. Returns `None` if there are none.
 fn conditions(source: &Source, operation: &Operation) -> Option<v1::AuthorizationConditions> {
     let header = |header: &HeaderCondition| v1::AuthorizationHeader {
         name: header.name.to_ascii_lowercase(),
@@ -328,57 +310,6 @@ fn conditions(source: &Source, operation: &Operation) -> Option<v1::Authorizatio
         }),
     };
     (conditions != v1::AuthorizationConditions::default()).then_some(conditions)
-}
-
-/// Adapts rules to a native sidecar's feature level. If the sidecar does not know a rule's
-/// conditions, a deny rule applies without them, and an allow rule is dropped. The port's
-/// `default_deny` does not depend on the rules, so the sidecar can only deny more.
-pub(crate) fn at_level(
-    mut rules: Vec<v1::AuthorizationRule>,
-    mesh: &Mesh,
-) -> Vec<v1::AuthorizationRule> {
-    // Until the upgrade is finalized, nested claims are sent as release 0.2.0 sends them.
-    let lacks_extensions =
-        mesh.level() < JWT_EXTENSIONS_LEVEL && mesh.cluster_level() >= JWT_EXTENSIONS_LEVEL;
-    rules.retain_mut(|rule| {
-        let denies = matches!(rule.action(), RuleAction::Deny | RuleAction::WouldDeny);
-        if mesh.level() < CONDITIONS_LEVEL {
-            return rule.conditions.take().is_none() || denies;
-        }
-        if mesh.level() < PROTECTION_LEVEL
-            && let Some(conditions) = &mut rule.conditions
-            && let Some(missing) = &mut conditions.missing_token
-        {
-            missing.cookie.clear();
-        }
-        if mesh.level() < CERTIFICATE_CONDITION_LEVEL
-            && let Some(conditions) = &mut rule.conditions
-            && conditions.client_certificate.take().is_some()
-            && !denies
-        {
-            return false;
-        }
-        let Some(conditions) = rule.conditions.as_mut().filter(|_| lacks_extensions) else {
-            return true;
-        };
-        let count = conditions.claims.len();
-        conditions.claims.retain(|it| !needs_extensions(it, denies));
-        denies || conditions.claims.len() == count
-    });
-    rules
-}
-
-/// Returns whether a proxy below [`JWT_EXTENSIONS_LEVEL`] would reject a condition, or would let a
-/// request pass because it finds no nested claim.
-fn needs_extensions(claim: &v1::JwtClaimCondition, denies: bool) -> bool {
-    let restricting = if denies {
-        &claim.values
-    } else {
-        &claim.not_values
-    };
-    let mut values = claim.values.iter().chain(&claim.not_values);
-    values.any(|value| is_suffix(value))
-        || (is_nested_claim(&claim.name) && !restricting.is_empty())
 }
 
 /// Returns the workload's ports behind a Service, with those to which the policy is `extended`.

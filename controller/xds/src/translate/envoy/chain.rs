@@ -23,7 +23,6 @@ use xds_api::envoy::r#type::v3::Int32Range;
 
 use crate::translate::messages::{TCP_PROXY, network_filter, pack, proto_duration, uint32};
 use crate::translate::upstream::address;
-use controller_model::{ADDRESSING_LEVEL, Mesh};
 
 /// Protocol detection timeout. A server-speaks-first protocol on an undeclared port is delayed by
 /// this long.
@@ -99,19 +98,19 @@ pub(super) fn logged_tcp_proxy(
 }
 
 /// Builds a TCP proxy filter that forwards to meshed endpoints.
-pub(super) fn mesh_tcp_proxy(mesh: &Mesh, stat_prefix: &str, cluster: &str) -> Filter {
+pub(super) fn mesh_tcp_proxy(stat_prefix: &str, cluster: &str) -> Filter {
     let specifier = ClusterSpecifier::Cluster(cluster.to_owned());
-    network_filter(TCP_PROXY, &mesh_tcp_config(mesh, stat_prefix, specifier))
+    network_filter(TCP_PROXY, &mesh_tcp_config(stat_prefix, specifier))
 }
 
 /// Returns that filter's configuration. It connects again, because a server closes a connection to
 /// an application's port if the ClientHello is late. Changing that with `mtls.port` would drain the
 /// listener.
-pub(super) fn mesh_tcp_config(mesh: &Mesh, stat_prefix: &str, to: ClusterSpecifier) -> TcpProxy {
+pub(super) fn mesh_tcp_config(stat_prefix: &str, to: ClusterSpecifier) -> TcpProxy {
     TcpProxy {
         stat_prefix: stat_prefix.to_owned(),
         cluster_specifier: Some(to),
-        max_connect_attempts: uint32(3).filter(|_| mesh.level() >= ADDRESSING_LEVEL),
+        max_connect_attempts: uint32(3),
         ..Default::default()
     }
 }

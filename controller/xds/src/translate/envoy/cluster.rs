@@ -25,7 +25,6 @@ use xds_api::envoy::extensions::upstreams::http::v3::http_protocol_options::{
 use xds_api::envoy::r#type::v3::Percent;
 use xds_api::google::protobuf::{Any, Struct};
 use xds_api::maille::v1::Protocol;
-use xds_api::node::ENVOY_PARITY_LEVEL;
 
 use super::endpoints::mtls_match;
 use super::http::http2_options;
@@ -166,7 +165,7 @@ fn internal(
     } else {
         (
             ProtocolConfig::HttpProtocolOptions(Http1ProtocolOptions::default()),
-            external_auth::http_check_filters(mesh),
+            external_auth::http_check_filters(),
         )
     };
     let options = HttpProtocolOptions {
@@ -225,7 +224,7 @@ fn eds_cluster_config(
     };
     let mut balancer = policy.balancer.clone();
     // Envoy has no `peakEwma`, and its `leastRequest` prefers a replica that fails quickly.
-    if balancer.algorithm == Algorithm::PeakEwma && mesh.level() >= ENVOY_PARITY_LEVEL {
+    if balancer.algorithm == Algorithm::PeakEwma {
         balancer.algorithm = Algorithm::RoundRobin;
     }
     let alpn: &[&str] = if opaque { &[OPAQUE_ALPN] } else { &[] };
@@ -269,7 +268,7 @@ fn eds_cluster_config(
             BTreeMap::new()
         } else {
             pack_options(&HttpProtocolOptions {
-                upstream_protocol_options: Some(downstream_protocol(mesh)),
+                upstream_protocol_options: Some(downstream_protocol()),
                 common_http_protocol_options: connection_age(mesh),
                 ..Default::default()
             })
@@ -293,9 +292,9 @@ fn local_application(
             Http1ProtocolOptions::default(),
         ))),
         Protocol::Http2 | Protocol::Grpc => Some(explicit_protocol(
-            ProtocolConfig::Http2ProtocolOptions(http2_options(mesh)),
+            ProtocolConfig::Http2ProtocolOptions(http2_options()),
         )),
-        Protocol::Detect | Protocol::Http => Some(downstream_protocol(mesh)),
+        Protocol::Detect | Protocol::Http => Some(downstream_protocol()),
         Protocol::Tcp | Protocol::Tls => None,
     };
     let cluster = Cluster {
@@ -340,10 +339,10 @@ fn single_endpoint(cluster: &str, address: SocketAddr) -> ClusterLoadAssignment 
 }
 
 /// Uses the downstream HTTP version upstream. Over TLS, ALPN then announces it.
-pub(super) fn downstream_protocol(mesh: &Mesh) -> UpstreamProtocolOptions {
+pub(super) fn downstream_protocol() -> UpstreamProtocolOptions {
     UpstreamProtocolOptions::UseDownstreamProtocolConfig(UseDownstreamHttpConfig {
         http_protocol_options: None,
-        http2_protocol_options: Some(http2_options(mesh)),
+        http2_protocol_options: Some(http2_options()),
     })
 }
 

@@ -145,7 +145,7 @@ impl ChainBuilder<'_> {
                 application_protocols: chain::HTTP_PROTOCOLS.map(str::to_owned).to_vec(),
                 ..condition("raw_buffer")
             };
-            let filter = http::outbound_filter(self.mesh, "egress", &routes, self.http_filters());
+            let filter = http::outbound_filter("egress", &routes, self.http_filters());
             self.add(is_http, filter);
             self.links.insert((TypeUrl::Route, routes.into()));
         }

@@ -21,7 +21,6 @@ use xds_api::envoy::r#type::matcher::v3::{ListStringMatcher, StringMatcher};
 use xds_api::envoy::r#type::v3::{HttpStatus, StatusCode};
 use xds_api::google::protobuf::Duration;
 use xds_api::maille::v1::{self, external_auth::Authorizer};
-use xds_api::node::{ENVOY_PARITY_LEVEL, PROTECTION_LEVEL};
 
 use super::{GRPC_CHECK_SUFFIX, HTTP_CHECK_SUFFIX, authorization, envoy_instance, http};
 use crate::names::{AuthFilterName, ServicePortRef};
@@ -58,22 +57,11 @@ const CHECK_SCRIPT: &str = include_str!("http_check.lua");
 /// The headers that tell the script the check's method, and the `allowedResponseHeaders`.
 const METHOD_HEADER: &str = "maille-check-method";
 const GRANTED_HEADER: &str = "maille-check-granted";
-/// The script at feature level 3. Envoy allows a request only after status 200, and would send
-/// oauth2-proxy's 202 to the client.
-const ACCEPT_ANY_SUCCESS: &str = r#"function envoy_on_response(response)
-  local headers = response:headers()
-  if headers:get(":status"):sub(1, 1) == "2" then headers:replace(":status", "200") end
-end"#;
 
 /// Builds the upstream filters of an HTTP authorizer's cluster.
-pub(super) fn http_check_filters(mesh: &Mesh) -> Vec<HttpFilter> {
-    let script = if mesh.level() >= PROTECTION_LEVEL {
-        CHECK_SCRIPT
-    } else {
-        ACCEPT_ANY_SUCCESS
-    };
+pub(super) fn http_check_filters() -> Vec<HttpFilter> {
     vec![
-        messages::http_filter("any-success", http::lua(script.to_owned())),
+        messages::http_filter("any-success", http::lua(CHECK_SCRIPT.to_owned())),
         messages::http_filter("codec", pack(&UpstreamCodec {})),
     ]
 }
@@ -83,18 +71,13 @@ pub(super) fn http_filter(name: &AuthFilterName) -> HttpFilter {
     http::optional_filter::<ExtAuthz>(name.to_string())
 }
 
-/// Builds the filter for an Envoy before 1.40 at feature level 3. Open connections do not get it.
-pub(super) fn deny_filter() -> HttpFilter {
-    messages::http_filter("external-auth", authorization::deny_all(true))
-}
-
 pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResource> {
     translate_for(mesh, name, true)
 }
 
 /// Translates the filter for an Envoy before 1.40, which would ignore parts of a check's config.
 pub(super) fn legacy(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResource> {
-    translate_for(mesh, name, false).filter(|_| mesh.level() >= PROTECTION_LEVEL)
+    translate_for(mesh, name, false)
 }
 
 fn translate_for(mesh: &Mesh, name: Arc<str>, modern: bool) -> Option<TranslatedResource> {
@@ -124,12 +107,8 @@ fn config(mesh: &Mesh, policies: &[&AppliedAuthPolicy<'_>]) -> Option<(ExtAuthz,
         return None;
     }
     let backend = spec.backend_ref.as_ref()?;
-    let port = if mesh.level() >= ENVOY_PARITY_LEVEL {
-        let (service, port) = routed_authorizer(mesh, name, backend)?;
-        ServicePortRef { service, port }
-    } else {
-        ServicePortRef::of_backend(name, backend)
-    };
+    let (service, port) = routed_authorizer(mesh, name, backend)?;
+    let port = ServicePortRef { service, port };
     let timeout = duration(spec.timeout());
     let mut allowed = Vec::from_iter(check.allowed_headers.iter().map(String::as_str));
     let mut disallowed = None;
@@ -145,11 +124,9 @@ fn config(mesh: &Mesh, policies: &[&AppliedAuthPolicy<'_>]) -> Option<(ExtAuthz,
         // With gRPC's content type, the local failures of a proxy would have status 200.
         let mut patterns =
             Vec::from(["content-type", "upgrade", "expect", IDENTITY_HEADER].map(exact_matcher));
+        patterns.extend(forged_headers());
         let mut added = Vec::from(ORIGINAL_HEADERS.map(|(name, it)| (name, it.to_owned())));
-        if mesh.level() >= PROTECTION_LEVEL {
-            patterns.extend(forged_headers());
-            added.extend(script_headers(&check));
-        }
+        added.extend(script_headers(&check));
         disallowed = Some(ListStringMatcher { patterns });
         let cluster = format!("{port}{HTTP_CHECK_SUFFIX}");
         (

@@ -22,7 +22,6 @@ use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::H
 use xds_api::jwt::MAX_TOKEN_BYTES;
 use xds_api::maille::v1::AuthorizationRule;
 use xds_api::maille::v1::authorization_rule::Action;
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::{envoy_instance, http};
 use crate::names::HeaderFilterName;
@@ -46,7 +45,7 @@ pub(super) fn http_filter(name: &HeaderFilterName) -> HttpFilter {
 }
 
 pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResource> {
-    let filter = HeaderFilterName::parse(&name).filter(|_| mesh.level() >= PROTECTION_LEVEL)?;
+    let filter = HeaderFilterName::parse(&name)?;
     let (workload, port) = (&filter.workload, filter.port);
     envoy_instance(mesh, workload)?.port(port)?;
     let rules = WorkloadRules::new(mesh, workload, &mesh.merged_labels(workload));

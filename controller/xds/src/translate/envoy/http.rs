@@ -20,21 +20,19 @@ use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::{
 };
 use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::http_connection_manager::{
     ForwardClientCertDetails, RouteSpecifier, ServerHeaderTransformation,
-    SetCurrentClientCertDetails, UpgradeConfig,
+    SetCurrentClientCertDetails,
 };
 use xds_api::envoy::extensions::http::early_header_mutation::header_mutation::v3 as early;
 use xds_api::google::protobuf::Any;
-use xds_api::node::{ENVOY_PARITY_LEVEL, PROTECTION_LEVEL};
 
 use super::chain::{ads, ecds_source};
-use super::linkerd::ClientIdHeader;
+use super::linkerd::{CLIENT_ID_PATTERN, ClientIdHeader};
 use super::transparency;
 use crate::translate::messages::{
     self, HTTP_CONNECTION_MANAGER, boolean, extension, network_filter, pack, proto_duration,
     regex_matcher, route_configuration, uint32,
 };
 use crate::translate::route::matching::catch_all_route;
-use controller_model::Mesh;
 
 /// Header names that an application may read as `x-forwarded-client-cert`: lighttpd treats every
 /// non-alphanumeric character as `-`. Envoy lowercases names.
@@ -57,11 +55,10 @@ const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 
 /// Returns the HTTP/2 settings of listeners and clusters.
-pub(super) fn http2_options(mesh: &Mesh) -> Http2ProtocolOptions {
-    let window = |bytes| uint32(bytes).filter(|_| mesh.level() >= ENVOY_PARITY_LEVEL);
+pub(super) fn http2_options() -> Http2ProtocolOptions {
     Http2ProtocolOptions {
-        initial_stream_window_size: window(STREAM_WINDOW),
-        initial_connection_window_size: window(CONNECTION_WINDOW),
+        initial_stream_window_size: uint32(STREAM_WINDOW),
+        initial_connection_window_size: uint32(CONNECTION_WINDOW),
         // Without this, one WebSocket over HTTP/2 closes the whole shared connection.
         allow_connect: true,
     }
@@ -69,33 +66,26 @@ pub(super) fn http2_options(mesh: &Mesh) -> Http2ProtocolOptions {
 
 /// Builds the outbound filter, which fetches `routes` by RDS and strips the application's
 /// `x-forwarded-client-cert`. `filters` are the HTTP filters that the routes need.
-pub(super) fn outbound_filter(
-    mesh: &Mesh,
-    stat_prefix: &str,
-    routes: &str,
-    filters: Vec<HttpFilter>,
-) -> Filter {
+pub(super) fn outbound_filter(stat_prefix: &str, routes: &str, filters: Vec<HttpFilter>) -> Filter {
     let rds = Rds {
         config_source: ads(),
         route_config_name: routes.to_owned(),
     };
-    let manager = connection_manager(mesh, stat_prefix, RouteSpecifier::Rds(rds), filters);
+    let manager = connection_manager(stat_prefix, RouteSpecifier::Rds(rds), filters);
     network_filter(HTTP_CONNECTION_MANAGER, &manager)
 }
 
 /// Builds the inbound filter, which forwards authorized requests to the application with the peer's
 /// identity. For `modern`, see `inbound::translate`.
 pub(super) fn inbound_filter(
-    mesh: &Mesh,
     cluster: &str,
-    rbac_filters: Vec<HttpFilter>,
+    filters: Vec<HttpFilter>,
     access_log: Vec<AccessLog>,
     modern: bool,
     client_id: ClientIdHeader<'_>,
 ) -> Filter {
     let (extensions, removed) = if modern {
-        let patterns = [XFCC_PATTERN].into_iter().chain(client_id.pattern());
-        (vec![strip_identity_headers(patterns)], Vec::new())
+        (vec![strip_identity_headers()], Vec::new())
     } else {
         let names = XFCC_VARIANTS.into_iter().chain(client_id.names());
         (Vec::new(), names.map(str::to_owned).collect())
@@ -111,7 +101,7 @@ pub(super) fn inbound_filter(
         ..catch_all_route(action)
     };
     let routes = RouteSpecifier::RouteConfig(route_configuration(cluster, vec![route]));
-    let mut manager = connection_manager(mesh, cluster, routes, rbac_filters);
+    let mut manager = connection_manager(cluster, routes, filters);
     manager.forward_client_cert_details = ForwardClientCertDetails::SanitizeSet as i32;
     manager.set_current_client_cert_details = Some(SetCurrentClientCertDetails { uri: true });
     manager.early_header_mutation_extensions = extensions;
@@ -119,27 +109,23 @@ pub(super) fn inbound_filter(
         let filter = messages::http_filter("l5d-client-id", lua(script));
         manager.http_filters.insert(0, filter);
     }
-    // Path rules must see the same path as the application. Later levels leave that to `paths`.
-    let normalizes_paths = mesh.level() < ENVOY_PARITY_LEVEL;
-    manager.normalize_path = boolean(normalizes_paths);
-    manager.merge_slashes = normalizes_paths;
+    // The `paths` filter normalizes paths, and only on ports whose policies read them.
+    manager.normalize_path = boolean(false);
     manager.access_log = access_log;
-    if mesh.level() >= PROTECTION_LEVEL {
-        transparency::serve_like_a_sidecar(&mut manager, modern);
-    }
+    transparency::serve_like_a_sidecar(&mut manager, modern);
     network_filter(HTTP_CONNECTION_MANAGER, &manager)
 }
 
-/// Strips the headers that match a pattern. Must be an early mutation, because the patterns also
-/// match the headers that Envoy adds.
-fn strip_identity_headers<'a>(patterns: impl Iterator<Item = &'a str>) -> TypedExtensionConfig {
+/// Strips every spelling of the identity headers. Must be an early mutation, because the patterns
+/// also match the headers that Envoy adds.
+fn strip_identity_headers() -> TypedExtensionConfig {
     let removal = |pattern| HeaderMutation {
         action: Some(header_mutation::Action::RemoveOnMatch(RemoveOnMatch {
             key_matcher: Some(regex_matcher(pattern)),
         })),
     };
     let config = early::HeaderMutation {
-        mutations: patterns.map(removal).collect(),
+        mutations: [XFCC_PATTERN, CLIENT_ID_PATTERN].map(removal).into(),
     };
     let name = "envoy.http.early_header_mutation.header_mutation";
     extension(name, pack(&config))
@@ -175,7 +161,6 @@ pub(super) fn lua(script: String) -> Any {
 }
 
 fn connection_manager(
-    mesh: &Mesh,
     stat_prefix: &str,
     routes: RouteSpecifier,
     mut filters: Vec<HttpFilter>,
@@ -191,19 +176,14 @@ fn connection_manager(
         stat_prefix: stat_prefix.to_owned(),
         route_specifier: Some(routes),
         http_filters: filters,
-        http2_protocol_options: Some(http2_options(mesh)),
+        http2_protocol_options: Some(http2_options()),
         server_header_transformation: ServerHeaderTransformation::PassThrough as i32,
         // The mesh imposes no stream idle timeout.
         stream_idle_timeout: Some(proto_duration(Duration::ZERO)),
         generate_request_id: boolean(false),
         skip_xff_append: true,
-        upgrade_configs: vec![UpgradeConfig {
-            upgrade_type: "websocket".to_owned(),
-        }],
         ..Default::default()
     };
-    if mesh.level() >= PROTECTION_LEVEL {
-        transparency::accept_ordinary_requests(&mut manager);
-    }
+    transparency::accept_ordinary_requests(&mut manager);
     manager
 }

@@ -11,7 +11,6 @@ use xds_api::envoy::config::core::v3::TrafficDirection;
 use xds_api::envoy::config::listener::v3::filter_chain_match::ConnectionSourceType;
 use xds_api::envoy::config::listener::v3::{Filter, FilterChain, FilterChainMatch};
 use xds_api::maille::v1::Protocol;
-use xds_api::node::{ENVOY_PARITY_LEVEL, PROTECTION_LEVEL};
 use xds_api::type_url::TypeUrl;
 
 use super::access_log::AccessLogBuilder;
@@ -27,12 +26,11 @@ use crate::names::{
 use crate::translate::authz::revoked;
 use crate::translate::authz::rules::WorkloadRules;
 use crate::translate::messages::uint32;
-use crate::translate::rate_limits::WorkloadLimits;
 use crate::translate::upstream::protocol::{may_be_http, may_be_opaque};
 use crate::translate::upstream::sni;
 use crate::translate::workload::declared::port_protocols;
 use crate::translate::workload::{access_log, mtls_mode, overrides, protocols};
-use crate::translate::{ResourceRef, STABLE_POLICIES_LEVEL, TranslatedResource};
+use crate::translate::{ResourceRef, TranslatedResource};
 use controller_model::kinds::{AccessLog, MtlsMode, MtlsPort};
 use controller_model::{Mesh, Name};
 
@@ -55,22 +53,19 @@ struct InboundPort<'a> {
     /// Whether meshed clients may send requests. If only a Service declares the port opaque, a
     /// client can still detect HTTP when it calls another Service or the pod's address.
     accepts_mesh_http: bool,
-    /// The name of the path filter, if the port has one.
-    path_filter: Option<PathFilterName>,
-    /// The name of the header filter, if the port has one.
-    header_filter: Option<HeaderFilterName>,
-    /// The name of the JWT filter, if the port has one.
-    jwt_filter: Option<JwtFilterName>,
-    /// The name of the external authorization filter, if the port has one.
-    auth_filter: Option<AuthFilterName>,
-    /// Whether the port has an `ExternalAuthPolicy`, but no filter for it.
-    lacks_auth_filter: bool,
     /// Whether the port's HTTP chains get another name, so that Envoy closes their open streams. No
     /// other change closes them, and this one closes no stream that is still allowed.
     closes_streams: bool,
     access_log: AccessLog,
     modern: bool,
-    limits: &'a WorkloadLimits,
+}
+
+/// The names of a port's HTTP filters, apart from its rules and rate limits.
+struct FilterNames {
+    paths: PathFilterName,
+    headers: HeaderFilterName,
+    jwt: JwtFilterName,
+    auth: AuthFilterName,
 }
 
 /// Translates the inbound listener. `modern` means Envoy 1.40 or later. Older versions NACK the
@@ -93,10 +88,6 @@ pub(super) fn translate(
     };
     let declared = protocols(Some(instance), mesh.workload(workload));
     let rules = WorkloadRules::new(mesh, workload, &labels);
-    let is_stable = mesh.level() >= STABLE_POLICIES_LEVEL;
-    let is_protected = mesh.level() >= PROTECTION_LEVEL;
-    let has_auth_filter = is_protected || (is_stable && modern);
-    let limits = WorkloadLimits::new(mesh, workload);
     let ports: Vec<InboundPort> = port_protocols(mesh, workload, &labels)
         .into_iter()
         .filter(|(number, _)| instance.port(*number).is_some())
@@ -106,31 +97,9 @@ pub(super) fn translate(
             number,
             protocol,
             accepts_mesh_http: declared.get(&number).copied().is_none_or(may_be_http),
-            path_filter: (mesh.level() >= ENVOY_PARITY_LEVEL).then(|| PathFilterName {
-                workload: workload.clone(),
-                port: number,
-            }),
-            header_filter: is_protected.then(|| HeaderFilterName {
-                workload: workload.clone(),
-                port: number,
-            }),
-            jwt_filter: (is_stable || rules.jwt.for_port(number).is_some()).then(|| {
-                JwtFilterName {
-                    workload: workload.clone(),
-                    port: number,
-                }
-            }),
-            auth_filter: has_auth_filter.then(|| AuthFilterName {
-                workload: workload.clone(),
-                port: number,
-            }),
-            lacks_auth_filter: !modern
-                && !has_auth_filter
-                && !rules.auth.for_port(number).is_empty(),
-            closes_streams: is_stable && rules.denies_everything(number),
+            closes_streams: rules.denies_everything(number),
             access_log,
             modern,
-            limits: &limits,
         })
         .collect();
 
@@ -288,39 +257,48 @@ impl InboundPort<'_> {
         application_cluster(self.workload, self.number)
     }
 
+    /// Builds the connection manager. It has the filters of all policies in advance, because a
+    /// changed listener closes streams.
     fn http_filter(&self, tls: &'static str) -> Filter {
+        let names = self.filter_names();
+        // The rules need the normalized path and the token's claims.
+        let mut filters = vec![
+            paths::http_filter(&names.paths),
+            headers::http_filter(&names.headers),
+            jwt::http_filter(&names.jwt),
+        ];
         let rules = authorization::names(self.workload, self.number, true);
-        let mut rules = rules
-            .map(|name| http::rbac_filter(name.to_string()))
-            .to_vec();
-        if let Some(name) = &self.jwt_filter {
-            // The rules need the claims.
-            rules.insert(0, jwt::http_filter(name));
+        filters.extend(rules.map(|name| http::rbac_filter(name.to_string())));
+        if self.modern {
+            filters.extend(rate_limit::filters(self.workload, self.number));
         }
-        if let Some(name) = &self.header_filter {
-            rules.insert(0, headers::http_filter(name));
-        }
-        if let Some(name) = &self.path_filter {
-            rules.insert(0, paths::http_filter(name));
-        }
-        rules.extend(rate_limit::filters(
-            self.limits,
-            self.workload,
-            self.number,
-            self.modern,
-        ));
-        rules.extend(self.auth_filter.as_ref().map(external_auth::http_filter));
-        rules.extend(self.lacks_auth_filter.then(external_auth::deny_filter));
+        filters.push(external_auth::http_filter(&names.auth));
         let log = self.log(tls).requests();
         let client_id = ClientIdHeader::new(self.mesh, self.workload, tls == TLS_MESH);
-        http::inbound_filter(
-            self.mesh,
-            &self.cluster(),
-            rules,
-            log,
-            self.modern,
-            client_id,
-        )
+        http::inbound_filter(&self.cluster(), filters, log, self.modern, client_id)
+    }
+
+    fn filter_names(&self) -> FilterNames {
+        let port = self.number;
+        let workload = || self.workload.clone();
+        FilterNames {
+            paths: PathFilterName {
+                workload: workload(),
+                port,
+            },
+            headers: HeaderFilterName {
+                workload: workload(),
+                port,
+            },
+            jwt: JwtFilterName {
+                workload: workload(),
+                port,
+            },
+            auth: AuthFilterName {
+                workload: workload(),
+                port,
+            },
+        }
     }
 
     fn log(&self, tls: &'static str) -> AccessLogBuilder {
@@ -364,16 +342,16 @@ fn links(mesh: &Mesh, ports: &[InboundPort]) -> Vec<ResourceRef> {
         let mut rules = Vec::new();
         if port.accepts_mesh_http {
             rules.extend(authorization::names(port.workload, port.number, true));
+            let names = port.filter_names();
             let filters = [
-                port.path_filter.as_ref().map(ToString::to_string),
-                port.header_filter.as_ref().map(ToString::to_string),
-                port.jwt_filter.as_ref().map(ToString::to_string),
-                port.auth_filter.as_ref().map(ToString::to_string),
+                names.paths.to_string(),
+                names.headers.to_string(),
+                names.jwt.to_string(),
+                names.auth.to_string(),
             ];
-            let filters = filters.into_iter().flatten();
             links.extend(filters.map(|name| (TypeUrl::Extension, name.into())));
             if port.modern {
-                links.extend(rate_limit::links(port.limits, port.workload, port.number));
+                links.extend(rate_limit::links(port.workload, port.number));
             }
         }
         if may_be_opaque(port.protocol) {

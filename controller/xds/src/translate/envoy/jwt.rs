@@ -26,21 +26,19 @@ use xds_api::envoy::extensions::filters::http::jwt_authn::v3::{
 use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::HttpFilter;
 use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::http_filter::ConfigType;
 use xds_api::google::protobuf::Empty;
-use xds_api::jwt::{CLOCK_SKEW_SECONDS, SCOPE_CLAIM, SPACE_SEPARATED_CLAIMS};
+use xds_api::jwt::{CLOCK_SKEW_SECONDS, SPACE_SEPARATED_CLAIMS};
 
 use super::chain::ecds_source;
 use super::envoy_instance;
 use crate::names::JwtFilterName;
+use crate::translate::TranslatedResource;
 use crate::translate::authz::conditions::token::{
     HEADER_KEY, PAYLOAD_KEY, token_cookies, token_headers,
 };
 use crate::translate::authz::jwt::{AppliedJwtPolicy, WorkloadJwtPolicies};
 use crate::translate::messages::{extension, pack, regex_matcher};
-use crate::translate::{STABLE_POLICIES_LEVEL, TranslatedResource};
 use controller_model::kinds::JwtPolicySpec;
-use controller_model::kinds::jwt_policy::{
-    ClaimHeader, JWT_EXTENSIONS_LEVEL, JwtExemption, JwtIssuer,
-};
+use controller_model::kinds::jwt_policy::{ClaimHeader, JwtExemption, JwtIssuer};
 use controller_model::{Mesh, Name};
 
 /// The verified tokens that each worker caches for each issuer.
@@ -71,7 +69,7 @@ pub(super) fn translate(
     let policies = WorkloadJwtPolicies::new(mesh, workload, &mesh.merged_labels(workload));
     let Some(verifying) = policies.for_port(filter.port) else {
         envoy_instance(mesh, workload)?.port(filter.port)?;
-        return (mesh.level() >= STABLE_POLICIES_LEVEL).then(|| placeholder(name));
+        return Some(placeholder(name));
     };
     let config = authentication(mesh, verifying, |required| {
         if verifying.requests.is_none() {
@@ -103,7 +101,7 @@ fn authentication(
     for issuer in &policy.spec.issuers {
         // Envoy rejects a provider without keys.
         if let Some(jwks) = mesh.issuer_keys(policy.name, issuer) {
-            let provider = provider(policy.spec, issuer, jwks, mesh.level());
+            let provider = provider(policy.spec, issuer, jwks);
             providers.insert(issuer.issuer.clone(), provider);
         }
     }
@@ -133,7 +131,7 @@ fn of_policy(spec: &JwtPolicySpec, valid: &JwtRequirement) -> JwtRequirement {
     }))
 }
 
-fn provider(spec: &JwtPolicySpec, issuer: &JwtIssuer, jwks: String, level: u32) -> JwtProvider {
+fn provider(spec: &JwtPolicySpec, issuer: &JwtIssuer, jwks: String) -> JwtProvider {
     let claim_to_header = |item: &ClaimHeader| JwtClaimToHeader {
         header_name: item.header.to_ascii_lowercase(),
         claim_name: item.claim.clone(),
@@ -141,11 +139,6 @@ fn provider(spec: &JwtPolicySpec, issuer: &JwtIssuer, jwks: String, level: u32) 
     let header = |(name, prefix): (String, &str)| JwtHeader {
         name,
         value_prefix: prefix.to_owned(),
-    };
-    let scope_claims: &[&str] = if level >= JWT_EXTENSIONS_LEVEL {
-        &SPACE_SEPARATED_CLAIMS
-    } else {
-        &[SCOPE_CLAIM]
     };
     JwtProvider {
         issuer: issuer.issuer.clone(),
@@ -171,7 +164,7 @@ fn provider(spec: &JwtPolicySpec, issuer: &JwtIssuer, jwks: String, level: u32) 
             HEADER_KEY.to_owned()
         },
         normalize_payload_in_metadata: Some(NormalizePayload {
-            space_delimited_claims: scope_claims.iter().map(|&name| name.to_owned()).collect(),
+            space_delimited_claims: SPACE_SEPARATED_CLAIMS.map(str::to_owned).into(),
         }),
         clock_skew_seconds: CLOCK_SKEW_SECONDS,
         jwt_cache_config: Some(JwtCacheConfig {

@@ -1,21 +1,18 @@
 //! Linkerd's identity header, `l5d-client-id`, on Envoy's inbound listener.
 
-use xds_api::node::PROTECTION_LEVEL;
 use xds_api::other_meshes::linkerd::{CLIENT_ID_HEADER, IDENTITY_INFIX};
 
 use crate::translate::workload::linkerd_domain;
 use controller_model::{Mesh, Name};
 
 /// The header names that an application may read as `l5d-client-id`.
-const PATTERN: &str = "l5d[^a-z0-9]client[^a-z0-9]id";
+pub(super) const CLIENT_ID_PATTERN: &str = "l5d[^a-z0-9]client[^a-z0-9]id";
 /// The other spellings to strip on an Envoy that removes headers only by exact name.
 const VARIANTS: [&str; 3] = ["l5d-client_id", "l5d_client-id", "l5d_client_id"];
 
 /// What a filter chain does with the header.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum ClientIdHeader<'a> {
-    /// Passes it, as releases before 0.4.0 do.
-    Pass,
     /// Removes it.
     Strip,
     /// Replaces it with the client's identity in this domain.
@@ -26,20 +23,13 @@ impl<'a> ClientIdHeader<'a> {
     pub(super) fn new(mesh: &'a Mesh, workload: &Name, has_mesh_tls: bool) -> Self {
         match linkerd_domain(mesh, workload) {
             Some(domain) if has_mesh_tls => Self::Set(domain),
-            _ if mesh.level() >= PROTECTION_LEVEL => Self::Strip,
-            _ => Self::Pass,
+            _ => Self::Strip,
         }
-    }
-
-    /// Returns the names to remove before any filter runs.
-    pub(super) fn pattern(self) -> Option<&'static str> {
-        (!matches!(self, Self::Pass)).then_some(PATTERN)
     }
 
     /// Returns the names to remove after all filters, on an Envoy that cannot use the pattern.
     pub(super) fn names(self) -> Vec<&'static str> {
         match self {
-            Self::Pass => Vec::new(),
             Self::Strip => [&VARIANTS[..], &[CLIENT_ID_HEADER]].concat(),
             Self::Set(_) => VARIANTS.to_vec(),
         }

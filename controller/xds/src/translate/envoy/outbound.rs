@@ -92,7 +92,7 @@ pub(super) fn service_listener(
     let http = may_be_http(protocol).then(|| {
         links.push((TypeUrl::Route, target.as_str().into()));
         let filters = envoy_filters(mesh, &port.service, client);
-        http::outbound_filter(mesh, &target, &target, filters)
+        http::outbound_filter(&target, &target, filters)
     });
     let tls_routes = tls_routes_by_sni(mesh, port, client);
     let opaque = (may_be_opaque(protocol) && tls_routes.is_empty()).then(|| {
@@ -172,8 +172,5 @@ fn tcp_filter(mesh: &Mesh, port: &ServicePortRef, client: Option<&str>) -> (Filt
     }
     let cluster = opaque_cluster(port);
     let link = (TypeUrl::Cluster, cluster.as_str().into());
-    (
-        chain::mesh_tcp_proxy(mesh, &port.to_string(), &cluster),
-        link,
-    )
+    (chain::mesh_tcp_proxy(&port.to_string(), &cluster), link)
 }

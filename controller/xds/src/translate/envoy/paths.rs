@@ -10,7 +10,6 @@ use xds_api::envoy::config::rbac::v3::Policy;
 use xds_api::envoy::extensions::filters::http::lua::v3::Lua;
 use xds_api::envoy::extensions::filters::http::rbac::v3::Rbac;
 use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::HttpFilter;
-use xds_api::node::ENVOY_PARITY_LEVEL;
 
 use super::{envoy_instance, headers, http};
 use crate::names::PathFilterName;
@@ -33,7 +32,7 @@ pub(super) fn http_filter(name: &PathFilterName) -> HttpFilter {
 }
 
 pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResource> {
-    let filter = PathFilterName::parse(&name).filter(|_| mesh.level() >= ENVOY_PARITY_LEVEL)?;
+    let filter = PathFilterName::parse(&name)?;
     envoy_instance(mesh, &filter.workload)?.port(filter.port)?;
     let config = if is_needed(mesh, &filter.workload, filter.port) {
         http::lua(SCRIPT.to_owned())
@@ -46,9 +45,6 @@ pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResourc
 
 /// Returns whether a port's filter normalizes paths.
 pub(super) fn is_needed(mesh: &Mesh, workload: &Name, port: u16) -> bool {
-    if mesh.level() < ENVOY_PARITY_LEVEL {
-        return false;
-    }
     let rules = WorkloadRules::new(mesh, workload, &mesh.merged_labels(workload));
     !rules.auth.for_port(port).is_empty()
         || headers::matches_paths(&rules, &WorkloadLimits::new(mesh, workload), port)

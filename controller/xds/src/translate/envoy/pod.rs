@@ -26,12 +26,12 @@ pub(super) fn listener(
     let mut links: Vec<ResourceRef> = Vec::new();
     let http = may_be_http(pod_target.protocol).then(|| {
         links.push((TypeUrl::Route, target.as_str().into()));
-        http::outbound_filter(mesh, &service, &target, Vec::new())
+        http::outbound_filter(&service, &target, Vec::new())
     });
     let opaque = may_be_opaque(pod_target.protocol).then(|| {
         let cluster = opaque_cluster(&port);
         links.push((TypeUrl::Cluster, cluster.as_str().into()));
-        chain::mesh_tcp_proxy(mesh, &service, &cluster)
+        chain::mesh_tcp_proxy(&service, &cluster)
     });
     let mut listener = outbound::virtual_listener(addr);
     outbound::set_filter_chains(&mut listener, &name, pod_target.protocol, http, opaque);

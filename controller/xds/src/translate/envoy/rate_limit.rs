@@ -28,7 +28,7 @@ use xds_api::envoy::r#type::v3::{FractionalPercent, TokenBucket};
 use xds_api::maille::v1;
 use xds_api::type_url::TypeUrl;
 
-use super::{authorization, chain, envoy_instance};
+use super::{chain, envoy_instance};
 use crate::names::{LimitStage, RateLimitName};
 use crate::translate::messages::{boolean, extension, http_filter, pack, proto_duration, uint32};
 use crate::translate::rate_limits::WorkloadLimits;
@@ -50,21 +50,9 @@ const HEADERS: [(&str, &str); 3] = [
 /// The keys of one limit that Envoy retains, as many as the native proxy does at least.
 const MAX_KEYS: u32 = 10_000;
 
-/// Builds the HTTP filters that follow authorization. An Envoy that is not `modern` may ignore or
-/// reject parts of the config, so it gets no limits.
-pub(super) fn filters(
-    limits: &WorkloadLimits,
-    workload: &Name,
-    port: u16,
-    modern: bool,
-) -> Vec<HttpFilter> {
-    if !modern && limits.must_deny(port) {
-        return vec![http_filter("rate-limit", authorization::deny_all(true))];
-    }
-    let names = names(limits, workload, port);
-    if !modern || names.is_empty() {
-        return Vec::new();
-    }
+/// Builds the HTTP filters that follow authorization. An Envoy before 1.40 may ignore or reject
+/// parts of the config, so it must not get them.
+pub(super) fn filters(workload: &Name, port: u16) -> Vec<HttpFilter> {
     let set = HEADERS.map(|(key, value)| {
         Action::Append(HeaderValueOption {
             header: Some(HeaderValue {
@@ -78,7 +66,7 @@ pub(super) fn filters(
     });
     let remove = HEADERS.map(|(key, _)| Action::Remove(key.to_owned()));
     let mut filters = vec![mutation_filter("maille.limit.set_keys", set)];
-    filters.extend(names.into_iter().map(|name| HttpFilter {
+    filters.extend(names(workload, port).map(|name| HttpFilter {
         name,
         config_type: Some(ConfigType::ConfigDiscovery(chain::ecds_source(
             LocalRateLimit::type_url(),
@@ -89,27 +77,19 @@ pub(super) fn filters(
 }
 
 /// Returns the resources that [`filters`] refers to.
-pub(super) fn links(limits: &WorkloadLimits, workload: &Name, port: u16) -> Vec<ResourceRef> {
-    let names = names(limits, workload, port).into_iter();
-    names
-        .map(|name| (TypeUrl::Extension, name.into()))
-        .collect()
+pub(super) fn links(workload: &Name, port: u16) -> Vec<ResourceRef> {
+    let names = names(workload, port);
+    names.map(|name| (TypeUrl::Extension, name.into())).into()
 }
 
-/// Returns the names of all filters, so that no policy changes the listener. At feature level 2, a
-/// port without policies has none.
-fn names(limits: &WorkloadLimits, workload: &Name, port: u16) -> Vec<String> {
-    if !limits.is_stable && limits.for_port(port).next().is_none() {
-        return Vec::new();
-    }
+/// Returns the names of all filters, so that no policy changes the listener.
+fn names(workload: &Name, port: u16) -> [String; LimitStage::ALL.len()] {
     let name = |stage| RateLimitName {
         workload: workload.clone(),
         port,
         stage,
     };
-    let stages = LimitStage::ALL.into_iter();
-    let stages = stages.filter(|it| *it != LimitStage::Total || limits.has_total_stage);
-    stages.map(|stage| name(stage).to_string()).collect()
+    LimitStage::ALL.map(|stage| name(stage).to_string())
 }
 
 /// Translates one filter. It exists even without policies, because a draining listener may use it.
@@ -147,10 +127,10 @@ pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResourc
     let policies = limits.for_port(filter.port);
     for policy in policies.filter(|policy| policy.audit == is_audit) {
         let is_included = |limit: &v1::RateLimit| {
-            let is_total = limits.has_total_stage && limit.key() == v1::rate_limit::Key::None;
+            let is_total = limit.key() == v1::rate_limit::Key::None;
             is_audit || is_total == (filter.stage == LimitStage::Total)
         };
-        descriptors::add_policy(&mut config, policy, is_included, mesh.level());
+        descriptors::add_policy(&mut config, policy, is_included);
     }
     if config.descriptors.is_empty() {
         return Some(unlimited(name));

@@ -38,7 +38,7 @@ pub(super) fn translate(
         Some(route) => TcpSplit::for_tls_route(mesh, route, cluster),
         None => TcpSplit::for_port(mesh, port, client, cluster),
     };
-    let proxy = chain::mesh_tcp_config(mesh, &port.to_string(), split.specifier);
+    let proxy = chain::mesh_tcp_config(&port.to_string(), split.specifier);
     let config = extension(&name, pack(&proxy));
     let links = cluster_links(split.clusters);
     Some(TranslatedResource::new(name, &config, links))

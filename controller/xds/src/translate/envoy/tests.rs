@@ -92,9 +92,9 @@ fn reachable(
     found
 }
 
-/// Changing a level 1 resource would resend it to every Envoy during an upgrade.
+/// Changing a level 5 resource would resend it to every Envoy during an upgrade.
 #[test]
-fn level_1_bytes_are_stable() {
+fn level_5_bytes_are_stable() {
     let mut text = String::new();
     for ((kind, name), translated) in reachable(&mesh(), "web-4") {
         let version = translated.map_or("(missing)".to_owned(), |translated| {
@@ -102,7 +102,7 @@ fn level_1_bytes_are_stable() {
         });
         writeln!(text, "{} {name} {version}", kind.short()).unwrap();
     }
-    insta::assert_snapshot!("level_1", text);
+    insta::assert_snapshot!("level_5", text);
 }
 
 #[test]
@@ -302,8 +302,7 @@ fn removed_headers(manager: &HttpConnectionManager) -> BTreeSet<&String> {
 
 #[test]
 fn all_spellings_of_forged_identity_headers_are_stripped() {
-    let mut log = mesh();
-    log.set_level(xds_api::node::PROTECTION_LEVEL);
+    let log = mesh();
     let manager = manager(&log);
     let [extension, _scheme] = &manager.early_header_mutation_extensions[..] else {
         panic!("{manager:?}")
@@ -342,8 +341,7 @@ fn all_spellings_of_forged_identity_headers_are_stripped() {
 
 #[test]
 fn envoy_before_1_40_strips_xfcc_variants_by_name() {
-    let mut log = mesh();
-    log.set_level(xds_api::node::PROTECTION_LEVEL);
+    let log = mesh();
     let translated =
         legacy_resource(log.state.mesh(), TypeUrl::Listener, &"in/shop/web-4".into()).unwrap();
     let listener = Listener::decode(translated.resource.body().clone()).unwrap();
@@ -367,26 +365,17 @@ fn envoy_before_1_40_strips_xfcc_variants_by_name() {
 }
 
 #[test]
-fn linkerd_header_is_untouched_below_feature_level_4() {
-    let mentions = |level: u32, text: &str| {
-        let mut log = mesh();
-        let mut pod = envoy("web-4");
-        (pod.linkerd_domain, pod.generation) = (Some("linkerd.test".to_owned()), 2);
-        assert_eq!(
-            pod.downgraded(level)
-                .is_some_and(|it| it.linkerd_domain.is_none()),
-            level < 4
-        );
-        log.run(Command::Register(pod)).into_result().unwrap();
-        let (mesh, name) = (log.state.mesh().at_level(level), "in/shop/web-4".into());
-        [translate, crate::translate::native::translate].map(|translate| {
-            let listener = translate(&mesh, TypeUrl::Listener, &name, None).unwrap();
-            String::from_utf8_lossy(listener.resource.body()).contains(text)
-        })
-    };
-    assert_eq!(mentions(3, "l5d"), [false; 2]);
-    assert_eq!(mentions(3, "linkerd.test"), [false; 2]);
-    assert_eq!(mentions(4, "linkerd.test"), [true; 2]);
+fn listeners_have_the_linkerd_domain_of_their_pod() {
+    let mut log = mesh();
+    let mut pod = envoy("web-4");
+    pod.linkerd_domain = Some("linkerd.test".to_owned());
+    pod.generation = 2;
+    log.run(Command::Register(pod)).into_result().unwrap();
+    let name = "in/shop/web-4".into();
+    for translate in [translate, crate::translate::native::translate] {
+        let listener = translate(log.state.mesh(), TypeUrl::Listener, &name, None).unwrap();
+        assert!(String::from_utf8_lossy(listener.resource.body()).contains("linkerd.test"));
+    }
 }
 
 /// Returns the test mesh without its authorization policies.
@@ -447,12 +436,24 @@ fn authorization_rules_become_rbac_filters() {
     insta::assert_snapshot!("rules", text);
 }
 
+/// Like [`rules`], without the denials of plaintext and of unnormalized paths, which come from no
+/// rule of a policy.
+fn policy_rules(log: &TestLog, variant: &str) -> [Option<Rbac>; 2] {
+    let [mut enforced, shadow] = rules(log, variant);
+    if let Some(rules) = &mut enforced {
+        rules.policies.remove("strict/plaintext");
+        rules.policies.remove("unnormalized/paths");
+    }
+    enforced.take_if(|rules| variant.ends_with("deny") && rules.policies.is_empty());
+    [enforced, shadow]
+}
+
 #[test]
 fn audit_policy_becomes_identical_shadow_rules() {
     let rules_for = |spec: &str, variant: &str| {
         let mut log = without_policies();
         log.run(puts(&policy(spec))).into_result().unwrap();
-        rules(&log, variant)
+        policy_rules(&log, variant)
     };
     for (spec, suffix) in [
         (

@@ -1,5 +1,5 @@
 //! The settings with which Envoy forwards the requests that Maille's proxy forwards, and reports
-//! its denials as that does. They need feature level 4.
+//! its denials as that does.
 
 use xds_api::envoy::config::accesslog::v3::access_log_filter::FilterSpecifier;
 use xds_api::envoy::config::accesslog::v3::{

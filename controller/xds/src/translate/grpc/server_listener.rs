@@ -22,7 +22,6 @@ use crate::translate::authz::rbac;
 use crate::translate::messages::{
     HTTP_CONNECTION_MANAGER, http_filter, network_filter, pack, route_configuration,
 };
-use crate::translate::rate_limits::WorkloadLimits;
 use crate::translate::route::matching::catch_all_route;
 use crate::translate::{TranslatedResource, upstream};
 use controller_model::{Mesh, MeshMode, Name};
@@ -42,16 +41,13 @@ pub(super) fn translate(
     let route = catch_all_route(Action::NonForwardingAction(NonForwardingAction {}));
     let routes = RouteSpecifier::RouteConfig(route_configuration(&name, vec![route]));
     let mut filters = rbac_filters(mesh, workload, addr.port());
-    let deny_all = HttpRbac {
-        rules: Some(rbac::deny_all()),
-        ..HttpRbac::default()
-    };
-    // gRPC has no filters for rate limits or external authorization.
-    if WorkloadLimits::new(mesh, workload).must_deny(addr.port()) {
-        filters.push(http_filter("rate-limit", pack(&deny_all)));
-    }
     let auth = WorkloadAuthPolicies::new(mesh, workload, &mesh.merged_labels(workload));
     if !auth.for_port(addr.port()).is_empty() {
+        // gRPC has no filter for external authorization.
+        let deny_all = HttpRbac {
+            rules: Some(rbac::deny_all()),
+            ..HttpRbac::default()
+        };
         filters.push(http_filter("external-auth", pack(&deny_all)));
     }
     let manager = connection_manager(routes, filters);

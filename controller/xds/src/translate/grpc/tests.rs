@@ -98,9 +98,9 @@ fn reachable(
     found
 }
 
-/// Changing a level 1 resource would resend it to every gRPC app during an upgrade.
+/// Changing a level 5 resource would resend it to every gRPC app during an upgrade.
 #[test]
-fn level_1_bytes_are_stable() {
+fn level_5_bytes_are_stable() {
     let mut text = String::new();
     let listeners = [
         "web.shop.mesh:80",
@@ -114,7 +114,7 @@ fn level_1_bytes_are_stable() {
         });
         writeln!(text, "{} {name} {version}", kind.short()).unwrap();
     }
-    insta::assert_snapshot!("level_1", text);
+    insta::assert_snapshot!("level_5", text);
 }
 
 #[test]

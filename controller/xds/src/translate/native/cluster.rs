@@ -16,9 +16,8 @@ use crate::translate::upstream::external::OriginatedTls;
 use crate::translate::upstream::policy::{PortPolicy, policy};
 use crate::translate::upstream::protocol::protocol_of;
 use controller_model::Mesh;
-use controller_model::kinds::backend_tls_policy::{BackendTlsPolicy, SKIP_VERIFY_LEVEL};
-use controller_model::kinds::gateway::GATEWAY_LEVEL;
-use controller_model::kinds::traffic_policy::{Algorithm, BALANCING_LEVEL, Balancer};
+use controller_model::kinds::backend_tls_policy::BackendTlsPolicy;
+use controller_model::kinds::traffic_policy::{Algorithm, Balancer};
 
 pub(super) fn translate(
     mesh: &Mesh,
@@ -30,29 +29,26 @@ pub(super) fn translate(
     super::remote::adjust_ejection(mesh, port, &mut policy);
     // The only endpoint of an external cluster stands for many servers, so it is never ejected.
     policy.ejection = policy.ejection.filter(|_| external.is_none());
-    let mut extras = Destination {
+    let tls = mesh.service_tls_policy(&port.service, port.port);
+    let extras = Destination {
         external,
+        slow_start: policy.balancer.slow_start.map(duration),
+        affinity_timeout: policy.affinity_timeout.map(duration),
+        gateway_tls: tls.map(|tls| gateway_tls(mesh, tls)),
+        is_http2: matches!(
+            protocol_of(mesh, port),
+            Some(Protocol::Http2 | Protocol::Grpc)
+        ),
         ..Destination::default()
     };
-    if mesh.level() >= BALANCING_LEVEL {
-        extras.slow_start = policy.balancer.slow_start.map(duration);
-        extras.affinity_timeout = policy.affinity_timeout.map(duration);
-    }
-    if mesh.level() >= GATEWAY_LEVEL {
-        let tls = mesh.service_tls_policy(&port.service, port.port);
-        extras.gateway_tls = tls.map(|tls| gateway_tls(mesh, tls));
-        let protocol = protocol_of(mesh, port);
-        extras.is_http2 = matches!(protocol, Some(Protocol::Http2 | Protocol::Grpc));
-    }
     Some(eds_cluster(name, port, &policy, extras))
 }
 
 /// Translates a Service's TLS policy. An unusable one fails requests, even without verification.
 fn gateway_tls(mesh: &Mesh, policy: &BackendTlsPolicy) -> v1::TlsOrigination {
     let tls = OriginatedTls::new(mesh, policy);
-    let may_skip = tls.roots.is_some() && mesh.level() >= SKIP_VERIFY_LEVEL;
     v1::TlsOrigination {
-        skip_verification: may_skip && policy.spec.skips_verification(),
+        skip_verification: tls.roots.is_some() && policy.spec.skips_verification(),
         ..tls_message(tls)
     }
 }

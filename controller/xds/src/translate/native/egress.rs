@@ -6,20 +6,17 @@ use std::sync::Arc;
 use xds_api::envoy::config::core::v3::HealthStatus;
 use xds_api::envoy::config::endpoint::v3::{LbEndpoint, LocalityLbEndpoints};
 use xds_api::maille::v1::external_port::HostSource;
-use xds_api::maille::v1::{self, Protocol, egress};
-use xds_api::node::PROTECTION_LEVEL;
+use xds_api::maille::v1::{self, egress};
 
-use super::outbound::{self, OpaqueRouting};
 use crate::names::{ListenerName, ServicePortRef};
 use crate::translate::TranslatedResource;
 use crate::translate::messages::metadata;
-use crate::translate::route::l4::{BLACKHOLE, TcpSplit};
 use crate::translate::upstream::external::{OriginatedTls, originated_tls, port_ref};
 use crate::translate::upstream::{assignment, endpoint_at};
 use controller_model::Mesh;
 use controller_model::gateway::Certificate;
 use controller_model::kinds::backend_tls_policy::TrustedRoots;
-use controller_model::kinds::external_service::{EGRESS_LEVEL, EgressMode};
+use controller_model::kinds::external_service::EgressMode;
 use controller_model::policies::egress::ExternalTarget;
 
 /// Translates the policy of a namespace's workloads. Returns `None` if it changes nothing.
@@ -31,7 +28,7 @@ pub fn policy(mesh: &Mesh, namespace: &str) -> Option<v1::Egress> {
     };
     let targets = mesh.external_targets(namespace);
     let is_used = mode != egress::Mode::Allow || !targets.is_empty();
-    (is_used && mesh.level() >= EGRESS_LEVEL).then(|| v1::Egress {
+    is_used.then(|| v1::Egress {
         mode: mode as i32,
         ports: targets.into_iter().map(external_port).collect(),
     })
@@ -52,20 +49,14 @@ fn external_port(target: ExternalTarget<'_>) -> v1::ExternalPort {
     }
 }
 
-/// Looks up an external port. For an older proxy, its cluster has no endpoints.
-fn supported_target<'a>(mesh: &'a Mesh, port: &ServicePortRef) -> Option<ExternalTarget<'a>> {
-    let target = mesh.external_target(&port.service, port.port);
-    target.filter(|_| mesh.level() >= EGRESS_LEVEL)
-}
-
 /// Returns the servers of a cluster, or `None` if it is not external.
 pub(super) fn cluster(mesh: &Mesh, port: &ServicePortRef) -> Option<v1::ExternalCluster> {
-    let target = supported_target(mesh, port)?;
+    let target = mesh.external_target(&port.service, port.port)?;
     Some(v1::ExternalCluster {
         hosts: target.spec.hosts.clone(),
         target_port: u32::from(target.port.target()),
         tls: originated_tls(mesh, target).map(tls_message),
-        restricts_link_local: mesh.level() >= PROTECTION_LEVEL,
+        restricts_link_local: true,
     })
 }
 
@@ -101,7 +92,7 @@ pub(super) fn endpoints(
     name: &Arc<str>,
     port: &ServicePortRef,
 ) -> Option<TranslatedResource> {
-    let target = supported_target(mesh, port)?;
+    let target = mesh.external_target(&port.service, port.port)?;
     let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, target.port.target()));
     let endpoint = LbEndpoint {
         health_status: HealthStatus::Healthy as i32,
@@ -113,26 +104,4 @@ pub(super) fn endpoints(
         ..Default::default()
     };
     Some(assignment(name.clone(), vec![group]))
-}
-
-/// Returns a listener that drops the connections to an address outside the mesh, if the client's
-/// namespace denies egress and its proxy is too old for the policy. Such a proxy would pass the
-/// connections through if the listener did not exist.
-pub(crate) fn deny_for_older_proxy(
-    mesh: &Mesh,
-    namespace: &str,
-    level: u32,
-    name: &Arc<str>,
-) -> Option<TranslatedResource> {
-    if level >= EGRESS_LEVEL || mesh.egress_mode(namespace) != EgressMode::Deny {
-        return None;
-    }
-    let ListenerName::Address(address) = ListenerName::parse(name)? else {
-        return None;
-    };
-    let port = ServicePortRef::new(namespace, "egress-denied", address.port());
-    let opaque = OpaqueRouting::All(TcpSplit::single(BLACKHOLE.to_owned()));
-    let (name, target) = (name.clone(), port.resource());
-    let listener = outbound::listener(name, &port, Protocol::Tcp, target, opaque);
-    Some(listener)
 }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use xds_api::envoy::config::listener::v3::Listener;
 use xds_api::maille::v1::{self, gateway_listener::Protocol};
-use xds_api::node::PROTECTION_LEVEL;
 use xds_api::type_url::TypeUrl;
 
 use crate::names::GatewayResource;
@@ -22,10 +21,6 @@ use controller_model::gateway::{
     ResolvedListener, listener_policies, resolve,
 };
 use controller_model::kinds::GatewayParametersSpec;
-use controller_model::kinds::gateway::acme::ACME_LEVEL;
-use controller_model::kinds::gateway::listener::TLS_OPTIONS_LEVEL;
-use controller_model::kinds::gateway::{GATEWAY_EXTENSIONS_LEVEL, GATEWAY_LEVEL};
-use controller_model::kinds::peering::PEERING_LEVEL;
 
 /// Translates the listener or a shard. Both exist even if the Gateway serves no listener.
 pub(super) fn translate(
@@ -33,9 +28,6 @@ pub(super) fn translate(
     name: Arc<str>,
     resource: &GatewayResource,
 ) -> Option<TranslatedResource> {
-    if mesh.level() < GATEWAY_LEVEL {
-        return None;
-    }
     let gateway = resolve(mesh, &resource.gateway)?;
     Some(match resource.shard {
         Some(number) => shard::translate(mesh, name, &gateway, number),
@@ -57,11 +49,10 @@ fn gateway_listener(mesh: &Mesh, name: Arc<str>, gateway: &ResolvedGateway) -> T
     }
     for listener in gateway.closed_listeners(mesh) {
         if let Some(served) = by_port.get_mut(&listener.port) {
-            let closed = closed_listener(mesh, listener, served);
+            let closed = closed_listener(listener, served);
             served.push(closed);
         }
     }
-    let client_validation = |it| client_validation(it, mesh.level());
     let ports = by_port
         .into_iter()
         .map(|(port, listeners)| v1::GatewayPort {
@@ -77,14 +68,14 @@ fn gateway_listener(mesh: &Mesh, name: Arc<str>, gateway: &ResolvedGateway) -> T
         namespace: gateway.name.namespace.clone(),
         name: gateway.name.name.clone(),
         ports: ports.collect(),
-        edge: Some(edge(&gateway.parameters, mesh.level())),
+        edge: Some(edge(&gateway.parameters)),
         backend_certificate: match backend {
             BackendCertificate::Valid(valid) => Some(certificate(valid)),
             BackendCertificate::None | BackendCertificate::Invalid => None,
         },
         is_backend_certificate_invalid: matches!(backend, BackendCertificate::Invalid),
         addresses: addresses.map(ToString::to_string).collect(),
-        acme_challenges: acme_challenges(mesh, gateway),
+        acme_challenges: acme_challenges(gateway),
     };
     let listener = Listener {
         name: name.to_string(),
@@ -98,7 +89,6 @@ fn gateway_listener(mesh: &Mesh, name: Arc<str>, gateway: &ResolvedGateway) -> T
 
 /// Builds a listener without routes, which rejects every request or connection.
 fn closed_listener(
-    mesh: &Mesh,
     listener: &ResolvedListener,
     served: &[v1::GatewayListener],
 ) -> v1::GatewayListener {
@@ -108,8 +98,7 @@ fn closed_listener(
         hostname: listener.hostname.clone(),
         ..Default::default()
     };
-    let is_http = served.iter().any(|it| it.protocol() == Protocol::Http);
-    if is_http && mesh.cluster_level() >= PROTECTION_LEVEL {
+    if served.iter().any(|it| it.protocol() == Protocol::Http) {
         // A proxy may still have shards with the routes of the listener's own ID.
         closed.id += "#closed";
         closed.protocol = Protocol::Http as i32;
@@ -131,7 +120,6 @@ fn listener_message(
         ListenerProtocol::TlsPassthrough => Protocol::TlsPassthrough,
         ListenerProtocol::TlsTerminate => Protocol::TlsTerminate,
         ListenerProtocol::Tcp => Protocol::Tcp,
-        ListenerProtocol::Peering if mesh.level() < PEERING_LEVEL => return None,
         ListenerProtocol::Peering => Protocol::Peering,
     };
     let mut exported_clusters = Vec::new();
@@ -153,41 +141,22 @@ fn listener_message(
         }
     }
     let policies = listener_policies(mesh, gateway, listener);
-    let mut policy = site.translate(&policies);
-    let mut validation = listener.client_validation.as_ref();
-    // An older proxy would admit clients without a certificate.
-    if validation
-        .take_if(|_| mesh.level() < TLS_OPTIONS_LEVEL)
-        .is_some()
-    {
-        policy
-            .get_or_insert_default()
-            .rules
-            .push(v1::AuthorizationRule {
-                action: v1::authorization_rule::Action::Deny as i32,
-                policy: listener.owner.name.to_string(),
-                ..Default::default()
-            });
-    }
     Some(v1::GatewayListener {
         id: listener.id.clone(),
         protocol: protocol as i32,
         hostname: listener.hostname.clone(),
         certificates: listener.certificates.iter().map(certificate).collect(),
         routes,
-        policy,
-        client_validation: validation.map(|it| client_validation(it, mesh.level())),
-        http_policy: http_policy::merge(mesh, &policies.http, clusters),
+        policy: site.translate(&policies),
+        client_validation: listener.client_validation.as_ref().map(client_validation),
+        http_policy: http_policy::merge(&policies.http, clusters),
         exported_clusters,
-        requires_tls13: listener.requires_tls13 && mesh.level() >= TLS_OPTIONS_LEVEL,
+        requires_tls13: listener.requires_tls13,
     })
 }
 
-/// Translates the open challenges, one for each hostname. Older proxies would reject them.
-fn acme_challenges(mesh: &Mesh, gateway: &ResolvedGateway) -> Vec<v1::AcmeChallenge> {
-    if mesh.level() < ACME_LEVEL {
-        return Vec::new();
-    }
+/// Translates the open challenges, one for each hostname.
+fn acme_challenges(gateway: &ResolvedGateway) -> Vec<v1::AcmeChallenge> {
     let by_hostname: BTreeMap<_, _> = gateway.acme_challenges().collect();
     let challenges = by_hostname.into_iter();
     let messages = challenges.map(|(hostname, challenge)| v1::AcmeChallenge {
@@ -208,35 +177,22 @@ fn certificate(certificate: &Certificate) -> v1::GatewayCertificate {
     }
 }
 
-fn client_validation(validation: &ClientValidation, level: u32) -> v1::ClientValidation {
-    let crls = validation
-        .crls
-        .iter()
-        .filter(|_| level >= TLS_OPTIONS_LEVEL);
-    let (roots, error_page) = (validation.roots.iter(), validation.error_page.clone());
+fn client_validation(validation: &ClientValidation) -> v1::ClientValidation {
+    let roots = validation.roots.iter();
+    let crls = validation.crls.iter();
     v1::ClientValidation {
         roots: roots.map(|der| der.to_vec().into()).collect(),
         allow_insecure_fallback: validation.allow_insecure_fallback,
         crls: crls.map(|der| der.to_vec().into()).collect(),
-        error_page: error_page
-            .filter(|_| level >= xds_api::node::PROTECTION_LEVEL)
-            .unwrap_or_default(),
+        error_page: validation.error_page.clone().unwrap_or_default(),
     }
 }
 
-fn edge(parameters: &GatewayParametersSpec, level: u32) -> v1::GatewayEdge {
-    let is_extended = level >= GATEWAY_EXTENSIONS_LEVEL;
-    let networks = parameters.trusted_networks.iter().filter(|_| is_extended);
-    // An older proxy would trust the hops from every network.
-    let is_restriction_lost = !is_extended && !parameters.trusted_networks.is_empty();
+fn edge(parameters: &GatewayParametersSpec) -> v1::GatewayEdge {
     v1::GatewayEdge {
-        trusted_networks: networks.cloned().collect(),
-        preserve_paths: is_extended && parameters.preserve_paths,
-        trusted_hops: if is_restriction_lost {
-            0
-        } else {
-            parameters.trusted_hops
-        },
+        trusted_networks: parameters.trusted_networks.clone(),
+        preserve_paths: parameters.preserve_paths,
+        trusted_hops: parameters.trusted_hops,
         proxy_protocol: parameters.proxy_protocol,
         max_connections: parameters.max_connections(),
         max_connections_per_client: parameters.max_connections_per_client(),

@@ -5,11 +5,9 @@ use std::sync::Arc;
 
 use xds_api::envoy::config::listener::v3::Listener;
 use xds_api::maille::v1::{self, Inbound, InboundPort, Protocol};
-use xds_api::node::PROTECTION_LEVEL;
 
-use crate::translate::authz::checks::checks_at_level;
 use crate::translate::authz::jwt::verification;
-use crate::translate::authz::rules::{WorkloadRules, at_level, draining_rules};
+use crate::translate::authz::rules::{WorkloadRules, draining_rules};
 use crate::translate::messages::metadata;
 use crate::translate::rate_limits::WorkloadLimits;
 use crate::translate::workload::declared::exported_ports;
@@ -50,27 +48,25 @@ pub(super) fn translate(
     {
         protocols.entry(port).or_insert(Protocol::Detect);
     }
-    let ports = protocols.into_iter().map(|(port, protocol)| {
-        let mut port_rules = at_level(rules.for_port(port), mesh);
-        InboundPort {
-            port: u32::from(port),
-            protocol: protocol as i32,
-            mtls: mtls(Some(port)),
-            auth_checks: checks_at_level(mesh, rules.auth.checks(mesh, port), &mut port_rules),
-            rules: port_rules,
-            draining_rules: draining.remove(&port).unwrap_or_default(),
-            default_deny: rules.denies_by_default(Some(port)),
-            audited_by: rules.audited_by(Some(port)),
-            exported_to: if exported.contains(&port) {
-                mesh.export_domains(&workload.namespace)
-            } else {
-                Vec::new()
-            },
-            jwt: rules
-                .jwt
-                .for_port(port)
-                .and_then(|policy| verification(mesh, policy.name, policy.spec)),
-        }
+    let jwt = |port: Option<u16>| {
+        let policy = rules.jwt.for_port(port)?;
+        Some(verification(mesh, policy.name, policy.spec))
+    };
+    let ports = protocols.into_iter().map(|(port, protocol)| InboundPort {
+        port: u32::from(port),
+        protocol: protocol as i32,
+        mtls: mtls(Some(port)),
+        auth_checks: rules.auth.checks(mesh, port),
+        rules: rules.for_port(port),
+        draining_rules: draining.remove(&port).unwrap_or_default(),
+        default_deny: rules.denies_by_default(Some(port)),
+        audited_by: rules.audited_by(Some(port)),
+        exported_to: if exported.contains(&port) {
+            mesh.export_domains(&workload.namespace)
+        } else {
+            Vec::new()
+        },
+        jwt: jwt(Some(port)),
     });
     let mut inbound = Inbound {
         namespace: workload.namespace.clone(),
@@ -78,7 +74,7 @@ pub(super) fn translate(
         identity,
         ports: ports.collect(),
         default_mtls: mtls(None),
-        default_rules: at_level(rules.for_other_ports(), mesh),
+        default_rules: rules.for_other_ports(),
         default_deny: rules.denies_by_default(None),
         default_audited_by: rules.audited_by(None),
         upstreams: spec
@@ -90,9 +86,9 @@ pub(super) fn translate(
             AccessLog::Json => v1::AccessLog::Json,
         } as i32,
         tracing: WorkloadTracing::new(mesh, workload).map(tracing_message),
-        rate_limits: Vec::new(),
-        default_jwt: None,
-        default_auth_checks: Vec::new(),
+        rate_limits: limits.into_policies(),
+        default_jwt: jwt(None),
+        default_auth_checks: rules.auth.checks(mesh, None),
         egress: super::egress::policy(mesh, &workload.namespace),
         linkerd_identity_domain: linkerd_domain(mesh, workload)
             .unwrap_or_default()
@@ -102,8 +98,6 @@ pub(super) fn translate(
             .map(|instance| mesh.closed_on_mesh_port(instance).to_string())
             .unwrap_or_default(),
     };
-    protect_other_ports(mesh, &rules, &mut inbound);
-    limits.add_to(&mut inbound, mesh.level());
     if instance.is_some_and(|pod| mesh.is_between_modes(pod)) {
         inbound = without_policies(inbound);
     }
@@ -135,17 +129,6 @@ fn without_policies(inbound: Inbound) -> Inbound {
         default_auth_checks: Vec::new(),
         rate_limits: Vec::new(),
         ..inbound
-    }
-}
-
-/// Adds the tokens and checks that selectors require of the ports that `inbound` does not list.
-fn protect_other_ports(mesh: &Mesh, rules: &WorkloadRules<'_>, inbound: &mut Inbound) {
-    if mesh.level() >= PROTECTION_LEVEL {
-        let jwt = rules.jwt.for_port(None);
-        inbound.default_jwt = jwt.and_then(|policy| verification(mesh, policy.name, policy.spec));
-        inbound.default_auth_checks = rules.auth.checks(mesh, None);
-    } else {
-        inbound.default_rules.extend(rules.deny_other_ports());
     }
 }
 

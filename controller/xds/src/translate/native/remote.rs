@@ -6,15 +6,12 @@ use std::net::SocketAddr;
 use xds_api::envoy::config::core::v3::HealthStatus;
 use xds_api::envoy::config::endpoint::v3::{LbEndpoint, LocalityLbEndpoints};
 use xds_api::maille::v1::{self, EndpointExtra, ExportedEndpoint, RemoteEndpoint};
-use xds_api::node::PROTECTION_LEVEL;
 use xds_api::peering::PassthroughTarget;
 
 use crate::names::ServicePortRef;
 use crate::translate::messages::{locality, metadata};
 use crate::translate::upstream::{endpoint_at, policy::PortPolicy};
 use controller_model::Mesh;
-use controller_model::kinds::peering::PEERING_LEVEL;
-use controller_model::kinds::traffic_policy::LAST_CONNECT_LEVEL;
 use controller_model::peering::{PeeredMesh, imported_name};
 
 /// An import has no preferred mesh.
@@ -25,7 +22,7 @@ const STALE_RANK: u32 = 2;
 
 /// Returns a port's endpoints in peered meshes, grouped by locality.
 pub(super) fn endpoints(mesh: &Mesh, port: &ServicePortRef) -> Vec<LocalityLbEndpoints> {
-    if mesh.level() < PEERING_LEVEL || mesh.peerings().is_empty() {
+    if mesh.peerings().is_empty() {
         return Vec::new();
     }
     let is_import = imported_name(&port.service).is_some();
@@ -42,7 +39,7 @@ pub(super) fn endpoints(mesh: &Mesh, port: &ServicePortRef) -> Vec<LocalityLbEnd
         let exported = ServicePortRef { service, port };
         for endpoint in &remote.export.endpoints {
             let group = localities.entry(&endpoint.locality).or_default();
-            group.extend(lb_endpoint(mesh, remote.mesh, &exported, endpoint, rank));
+            group.extend(lb_endpoint(remote.mesh, &exported, endpoint, rank));
         }
     }
     let groups = localities.into_iter();
@@ -57,7 +54,7 @@ pub(super) fn endpoints(mesh: &Mesh, port: &ServicePortRef) -> Vec<LocalityLbEnd
 /// Lets a port eject all endpoints of one mesh if another can serve. A backend that inherits a
 /// failover also inherits the ejection that triggers it.
 pub(super) fn adjust_ejection(mesh: &Mesh, port: &ServicePortRef, policy: &mut PortPolicy) {
-    if mesh.cluster_level() < PROTECTION_LEVEL || mesh.peerings().is_empty() {
+    if mesh.peerings().is_empty() {
         return;
     }
     let port = (port.service.clone(), port.port);
@@ -73,7 +70,6 @@ pub(super) fn adjust_ejection(mesh: &Mesh, port: &ServicePortRef, policy: &mut P
 }
 
 fn lb_endpoint(
-    mesh: &Mesh,
     peered: PeeredMesh<'_>,
     exported: &ServicePortRef,
     endpoint: &ExportedEndpoint,
@@ -88,7 +84,7 @@ fn lb_endpoint(
             .as_millis()
             .try_into()
             .unwrap_or(u32::MAX),
-        is_timeout_default: spec.connect_timeout.is_none() && mesh.level() >= LAST_CONNECT_LEVEL,
+        is_timeout_default: spec.connect_timeout.is_none(),
         gateways: spec.gateways.clone(),
         ..RemoteEndpoint::default()
     };

@@ -232,9 +232,9 @@ fn unknown_names_have_no_resource() {
     check(TypeUrl::Route, "shop/db:5432");
 }
 
-/// Changing a level 1 resource would resend it to every client during an upgrade.
+/// Changing a level 5 resource would resend it to every client during an upgrade.
 #[test]
-fn level_1_bytes_are_stable() {
+fn level_5_bytes_are_stable() {
     let log = sample();
     let cache = crate::cache::ResourceCache::new(&log.state);
     let published = cache.published();
@@ -246,5 +246,5 @@ fn level_1_bytes_are_stable() {
             }
         }
     }
-    insta::assert_snapshot!("level_1", text);
+    insta::assert_snapshot!("level_5", text);
 }

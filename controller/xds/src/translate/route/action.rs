@@ -14,12 +14,10 @@ use xds_api::envoy::config::route::v3::weighted_cluster::ClusterWeight;
 use xds_api::envoy::config::route::v3::{
     DirectResponseAction, Route, RouteAction, WeightedCluster,
 };
-use xds_api::node::{ENVOY_PARITY_LEVEL, PROTECTION_LEVEL};
 
 use super::filter::headers::HeaderChanges;
 use super::matching::catch_all_route;
 use super::retry::{exclude_timeouts, retry_policy, rule_retries, time_of_all_attempts};
-use super::session;
 use crate::names::ServicePortRef;
 use crate::scope::Dialect;
 use crate::translate::messages::{duration, uint32};
@@ -78,9 +76,7 @@ impl ActionBuilder<'_> {
                 status: no_backend_status,
             });
         }
-        if rule.session_persistence.is_some()
-            && session::has_native_support(self.dialect, self.mesh.level())
-        {
+        if rule.session_persistence.is_some() && self.dialect == Dialect::Native {
             // A backend without weight keeps its sessions (GEP-1619).
             for backend in rule
                 .backend_refs
@@ -110,9 +106,9 @@ impl ActionBuilder<'_> {
     }
 
     /// Returns the keys by which the backends' balancers hash. Envoy and gRPC read them from the
-    /// route, and before [`ENVOY_PARITY_LEVEL`] get only that of the Service that was called.
+    /// route.
     fn backend_hash_keys(&self, route: &Name, backends: &[&BackendRef]) -> Option<Vec<HashPolicy>> {
-        if self.dialect == Dialect::Native || self.mesh.level() < ENVOY_PARITY_LEVEL {
+        if self.dialect == Dialect::Native {
             return None;
         }
         let mut keys = Vec::new();
@@ -165,7 +161,6 @@ impl ActionBuilder<'_> {
         let retries = of_rule.as_ref().or(inherited);
         // Envoy's per-try timeout ends at the response's headers.
         if self.dialect == Dialect::Envoy
-            && self.mesh.level() >= PROTECTION_LEVEL
             && let Some(attempt) = rule.backend_timeout()
         {
             let total = time_of_all_attempts(attempt, retries);
@@ -180,10 +175,7 @@ impl ActionBuilder<'_> {
             ..Default::default()
         };
         // A rule's own `retry` covers timeouts.
-        if self.dialect == Dialect::Envoy
-            && self.mesh.level() >= PROTECTION_LEVEL
-            && retry.is_none()
-        {
+        if self.dialect == Dialect::Envoy && retry.is_none() {
             action.retry_policy.iter_mut().for_each(exclude_timeouts);
         }
         // The native proxy detects gRPC itself when a backend has no cluster, and reads the hash

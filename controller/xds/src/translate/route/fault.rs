@@ -19,7 +19,6 @@ use crate::names::ServicePortRef;
 use crate::scope::Dialect;
 use crate::translate::messages::regex_matcher;
 use controller_model::kinds::FaultPolicySpec;
-use controller_model::kinds::fault_policy::FAULT_POLICY_LEVEL;
 use controller_model::kinds::route::http::Match;
 use controller_model::policies::policy_attachment::PolicyScope;
 use controller_model::{Name, ObjectKey};
@@ -37,8 +36,7 @@ pub(super) fn apply(
     routes: Vec<Route>,
 ) -> Vec<Route> {
     let (dialect, mesh) = (actions.dialect, actions.mesh);
-    let is_too_old = dialect == Dialect::Native && mesh.level() < FAULT_POLICY_LEVEL;
-    if is_too_old || mesh.fault_policies().is_empty() {
+    if mesh.fault_policies().is_empty() {
         return routes;
     }
     let scope = PolicyScope {

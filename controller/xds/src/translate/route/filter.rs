@@ -20,7 +20,6 @@ use xds_api::google::protobuf::Any;
 use super::action::ActionBuilder;
 use super::fault::{FAULT_FILTER, envoy_fault_filters};
 use super::session;
-use crate::translate::STABLE_POLICIES_LEVEL;
 use crate::translate::messages::http_filter;
 use controller_capabilities::Feature;
 use controller_model::kinds::route::http::{Match, Rule};
@@ -110,12 +109,11 @@ pub(crate) fn envoy_filters_in_use<'a>(
 }
 
 /// Builds the HTTP filters of an Envoy's listener for a service. Changing them closes connections,
-/// so a consumer route adds its filters only for its own namespace, `client`.
+/// so the fault filters are always present, and a consumer route adds its filters only for its own
+/// namespace, `client`.
 pub(crate) fn envoy_filters(mesh: &Mesh, service: &Name, client: Option<&str>) -> Vec<HttpFilter> {
     let mut in_use = envoy_filters_in_use(mesh, service);
     in_use.retain(|(namespace, _)| *namespace == service.namespace || Some(*namespace) == client);
-    let has_faults = mesh.level() >= STABLE_POLICIES_LEVEL
-        || in_use.iter().any(|(_, name)| *name == FAULT_FILTER);
     let has_sessions = in_use
         .iter()
         .any(|(_, name)| *name == session::ENVOY_FILTER);
@@ -124,7 +122,7 @@ pub(crate) fn envoy_filters(mesh: &Mesh, service: &Name, client: Option<&str>) -
         .filter_map(|translation| translation.envoy_filter.as_ref())
         .filter(|filter| in_use.iter().any(|(_, name)| *name == filter.name))
         .map(|filter| http_filter(filter.name, (filter.config)()))
-        .chain(has_faults.then(envoy_fault_filters).into_iter().flatten())
+        .chain(envoy_fault_filters())
         .chain(has_sessions.then(session::envoy_filter))
         .collect()
 }

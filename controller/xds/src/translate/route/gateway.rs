@@ -10,7 +10,6 @@ use xds_api::envoy::config::route::v3::route::Action;
 use xds_api::envoy::config::route::v3::{DirectResponseAction, Route};
 use xds_api::gateway::{GRPC_ROUTE_HEADER, HTTP_POLICY_KEY, POLICY_KEY, SCOPE_KEY};
 use xds_api::maille::v1;
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::action::{ActionBuilder, NO_BACKEND_STATUS};
 use super::matching::route_match;
@@ -22,7 +21,6 @@ use crate::translate::http_policy;
 use crate::translate::messages::pack;
 use crate::translate::upstream::policy::{PortPolicy, policy};
 use controller_model::gateway::{GatewayPolicies, Restriction, rule_policies};
-use controller_model::kinds::gateway::GATEWAY_EXTENSIONS_LEVEL;
 use controller_model::kinds::route::http::external_auth::find_external_auth;
 use controller_model::kinds::route::http::mirror::all_backends;
 use controller_model::kinds::route::http::{Filter, Rule};
@@ -57,7 +55,7 @@ pub(crate) fn host_routes(
                 let condition = translated.r#match.get_or_insert_default();
                 condition.headers.push(fault::grpc_content_type());
             }
-            if is_grpc(route) && site.mesh.level() >= GATEWAY_EXTENSIONS_LEVEL {
+            if is_grpc(route) {
                 translated.request_headers_to_add.push(grpc_route_header());
             }
             out.push(translated);
@@ -190,15 +188,13 @@ fn rule_routes(
             configs.insert(POLICY_KEY.to_owned(), packed.clone());
         }
     }
-    if site.mesh.level() >= PROTECTION_LEVEL
-        && let Some(scope) = rule_scope(site.mesh, (route, candidate.rule_number), &policies)
-    {
+    if let Some(scope) = rule_scope(site.mesh, (route, candidate.rule_number), &policies) {
         for item in &mut routes {
             let configs = &mut item.typed_per_filter_config;
             configs.insert(SCOPE_KEY.to_owned(), pack(&scope));
         }
     }
-    if let Some(message) = http_policy::merge(site.mesh, &policies.http, clusters) {
+    if let Some(message) = http_policy::merge(&policies.http, clusters) {
         for item in &mut routes {
             let configs = &mut item.typed_per_filter_config;
             configs.insert(HTTP_POLICY_KEY.to_owned(), pack(&message));

@@ -8,7 +8,6 @@ use xds_api::envoy::extensions::retry::host::previous_hosts::v3::PreviousHostsPr
 use xds_api::envoy::extensions::retry::priority::previous_priorities::v3::PreviousPrioritiesConfig;
 use xds_api::google::protobuf::Any;
 use xds_api::maille::v1;
-use xds_api::node::PROTECTION_LEVEL;
 
 use crate::scope::Dialect;
 use crate::translate::messages::{duration, pack, uint32};
@@ -39,9 +38,8 @@ const CONNECTION_ERRORS: [RetryOn; 3] = [
     RetryOn::RefusedStream,
     RetryOn::Reset,
 ];
-/// The key of `maille.v1.RouteRetry` in a native route, and the feature level that added it.
+/// The key of `maille.v1.RouteRetry` in a native route.
 const NATIVE_EXTENSION: &str = "maille.retry";
-const NATIVE_EXTENSION_LEVEL: u32 = 2;
 
 /// Converts a rule's `retry`. The traffic policy, `inherited`, still provides the per-try timeout.
 pub(super) fn rule_retries(
@@ -68,17 +66,16 @@ pub(super) fn rule_retries(
 }
 
 /// Builds the entry of `typed_per_filter_config` that completes a rule's `retry` and `timeouts` for
-/// the native proxy. An older sidecar would reject it, and retries without it.
-pub(super) fn native_extension(dialect: Dialect, level: u32, rule: &Rule) -> Option<(String, Any)> {
+/// the native proxy.
+pub(super) fn native_extension(dialect: Dialect, rule: &Rule) -> Option<(String, Any)> {
     let backoff = rule.retry.as_ref().and_then(|retry| retry.backoff);
     let extension = v1::RouteRetry {
         min_backoff_millis: backoff.map_or(0, Duration::as_millis),
         on_timeout: rule.retry.is_some(),
-        timeout_covers_body: level >= PROTECTION_LEVEL && rule.backend_timeout().is_some(),
+        timeout_covers_body: rule.backend_timeout().is_some(),
     };
-    let is_supported = dialect == Dialect::Native && level >= NATIVE_EXTENSION_LEVEL;
-    let is_needed = extension != v1::RouteRetry::default();
-    (is_supported && is_needed).then(|| (NATIVE_EXTENSION.to_owned(), pack(&extension)))
+    let is_needed = dialect == Dialect::Native && extension != v1::RouteRetry::default();
+    is_needed.then(|| (NATIVE_EXTENSION.to_owned(), pack(&extension)))
 }
 
 /// Keeps Envoy from sending a request again after a per-try timeout, which its `reset` includes. A

@@ -4,13 +4,11 @@
 //! therefore matches each request again. Where that cannot be exact, it selects more requests.
 
 use xds_api::maille::v1::RateLimitMatch;
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::matching::route_match;
 use super::{RouteCandidate, candidates};
 use controller_model::kinds::jwt_policy::JwtExemption;
 use controller_model::kinds::route::http::{Filter, Match, PathMatch, PathMatchType};
-use controller_model::policies::policy_attachment::target_key;
 use controller_model::policies::rule_match::RuleMatch;
 use controller_model::{Kind, Mesh, ObjectKey};
 
@@ -36,7 +34,6 @@ pub(crate) fn selection(
     covers_overlaps: bool,
 ) -> Vec<RateLimitMatch> {
     let ranked = ranked_matches(mesh, route, rule);
-    let is_protected = mesh.level() >= PROTECTION_LEVEL;
     let prepare = |(condition, _): &(Match, bool)| RuleMatch::new(route.kind(), condition.clone());
     let prepared: Vec<RuleMatch> = ranked.iter().map(prepare).collect();
     let is_exception = |index: usize| {
@@ -49,11 +46,11 @@ pub(crate) fn selection(
     };
     let mut matches = Vec::new();
     for (index, (condition, selects)) in ranked.iter().enumerate() {
-        if *selects || !is_protected || !covers_overlaps || is_exception(index) {
+        if *selects || !covers_overlaps || is_exception(index) {
             matches.push(RateLimitMatch {
                 r#match: Some(route_match(condition)),
                 is_limited: *selects,
-                is_broad: *selects && is_protected && prepared[index].is_conditional(),
+                is_broad: *selects && prepared[index].is_conditional(),
             });
         }
     }
@@ -80,8 +77,7 @@ pub(crate) fn request_patterns(
         let own = RuleMatch::new(route.kind(), condition);
         if selects {
             let excluded = earlier.iter().filter(|(other, _)| {
-                mesh.level() < PROTECTION_LEVEL
-                    || !other.may_overlap(&own)
+                !other.may_overlap(&own)
                     || (other.is_narrower(&own) && other.repeats_conditions(&own))
             });
             patterns.push(RequestPattern {
@@ -99,38 +95,6 @@ pub(crate) fn request_patterns(
         }
     }
     patterns
-}
-
-/// Returns the policies of routes that servers apply to more requests after the finalization.
-pub fn widened_route_policies(mesh: &Mesh) -> Vec<(ObjectKey, String)> {
-    const TEXT: &str = "servers also apply it to gRPC methods that are not called by POST, to other spellings of its rule's conditions, and to the requests of rules that are not more specific in path or method, or lack its conditions; make those rules more specific, or exempt their requests";
-    let (finalized, mut found) = (mesh.finalized(), Vec::new());
-    for kind in [
-        Kind::JwtPolicy,
-        Kind::ExternalAuthPolicy,
-        Kind::RateLimitPolicy,
-    ] {
-        for (name, _) in mesh.list_stored(kind) {
-            let key = ObjectKey::new(kind, name.clone());
-            let Some(target) = mesh.any_policy_target(&key) else {
-                continue;
-            };
-            let (route, rule) = (target_key(name, target), target.section_name.as_deref());
-            let mut parents = mesh.parents_of(&route).iter();
-            let is_changed = || {
-                if kind == Kind::RateLimitPolicy {
-                    selection(mesh, &route, rule, true) != selection(&finalized, &route, rule, true)
-                } else {
-                    request_patterns(mesh, &route, rule)
-                        != request_patterns(&finalized, &route, rule)
-                }
-            };
-            if parents.any(|it| it.service(name).is_some()) && is_changed() {
-                found.push((key, TEXT.to_owned()));
-            }
-        }
-    }
-    found
 }
 
 /// Returns the patterns that cover a path match, and whether they cover nothing else.
@@ -171,7 +135,7 @@ pub fn ranked_matches(mesh: &Mesh, route: &ObjectKey, rule: Option<&str>) -> Vec
         })
         .collect();
     // Connect calls a method without side effects by GET.
-    if route.kind() == Kind::GrpcRoute && mesh.level() >= PROTECTION_LEVEL {
+    if route.kind() == Kind::GrpcRoute {
         for (condition, _) in &mut matches {
             condition.method = None;
         }

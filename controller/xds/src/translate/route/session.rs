@@ -19,20 +19,13 @@ use controller_model::kinds::route::http::session::{SessionPersistence, SessionT
 use controller_model::{Kind, Mesh, ObjectKey};
 
 pub(super) const ENVOY_FILTER: &str = "envoy.filters.http.stateful_session";
-/// The key of `maille.v1.RouteSession` in a native route, and the feature level that added it.
+/// The key of `maille.v1.RouteSession` in a native route.
 const NATIVE_EXTENSION: &str = "maille.session";
-const NATIVE_EXTENSION_LEVEL: u32 = 2;
-
-/// Returns whether a client is a native proxy that supports sessions.
-pub(super) fn has_native_support(dialect: Dialect, level: u32) -> bool {
-    dialect == Dialect::Native && level >= NATIVE_EXTENSION_LEVEL
-}
 
 /// Builds the entry of `typed_per_filter_config` for the rule that is named `rule` in xDS. Returns
-/// `None` for gRPC and older sidecars, which balance as usual.
+/// `None` for gRPC, which balances as usual.
 pub(super) fn route_extension(
     dialect: Dialect,
-    level: u32,
     rule: &str,
     session: &SessionPersistence,
 ) -> Option<(String, Any)> {
@@ -47,7 +40,7 @@ pub(super) fn route_extension(
         timeout_millis: session.absolute_timeout.map_or(0, Duration::as_millis),
         permanent: session.is_permanent(),
     };
-    has_native_support(dialect, level).then(|| (NATIVE_EXTENSION.to_owned(), pack(&config)))
+    (dialect == Dialect::Native).then(|| (NATIVE_EXTENSION.to_owned(), pack(&config)))
 }
 
 /// Derives the name from the rule's, because rules must not share sessions (GEP-1619).

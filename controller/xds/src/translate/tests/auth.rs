@@ -25,25 +25,15 @@ fn get<M: Message + Default>(mesh: &Mesh, dialect: Dialect, kind: TypeUrl, name:
 }
 
 #[test]
-fn older_sidecars_get_an_unconditional_deny_rule() {
+fn native_sidecars_get_the_check_and_no_deny_rule() {
     let log = with_policy("exempt: [{paths: [/healthz]}]");
     let name = format!("in/shop/{}", Dialect::Native.name());
-    for (level, checks, rules) in [(3, 1, 0), (2, 0, 1), (1, 0, 1)] {
-        let mesh = log.state.mesh().at_level(level);
-        let listener: Listener = get(&mesh, Dialect::Native, TypeUrl::Listener, &name);
-        let metadata = listener.metadata.unwrap().typed_filter_metadata;
-        let inbound = v1::Inbound::decode(metadata["maille.v1"].value.clone()).unwrap();
-        let port = inbound.ports.iter().find(|it| it.port == 8080).unwrap();
-        let deny = v1::AuthorizationRule {
-            action: v1::authorization_rule::Action::Deny as i32,
-            policy: "shop/web".to_owned(),
-            ..Default::default()
-        };
-        assert_eq!(
-            (port.auth_checks.len(), &port.rules),
-            (checks, &vec![deny; rules])
-        );
-    }
+    let listener: Listener = get(log.state.mesh(), Dialect::Native, TypeUrl::Listener, &name);
+    let metadata = listener.metadata.unwrap().typed_filter_metadata;
+    let inbound = v1::Inbound::decode(metadata["maille.v1"].value.clone()).unwrap();
+    let port = inbound.ports.iter().find(|it| it.port == 8080).unwrap();
+    assert_eq!(port.auth_checks.len(), 1);
+    assert_eq!(port.rules, []);
 }
 
 #[test]
@@ -100,7 +90,7 @@ fn envoy_before_1_40_denies_without_a_change_to_its_listener() {
 }
 
 #[test]
-fn open_plaintext_connections_and_relative_grpc_paths_are_denied_from_level_4() {
+fn open_plaintext_connections_and_relative_grpc_paths_are_denied() {
     let mut log = mesh();
     let rules = "action: Deny, rules: [{to: [{paths: [/shop.Cart/Clear]}]}]";
     let strict = "{apiVersion: maille.dev/v1alpha1, kind: MeshSettings, metadata: {name: default}, spec: {mtls: {mode: Strict}}}";
@@ -118,12 +108,8 @@ fn open_plaintext_connections_and_relative_grpc_paths_are_denied_from_level_4() 
             is_http: true,
             is_deny: true,
         };
-        let has_policy = [3, 4].map(|level| {
-            let mesh = log.state.mesh().at_level(level);
-            let rules = authz::rbac::enforced_rules(&mesh, &filter, dialect).unwrap();
-            rules.policies.contains_key(policy)
-        });
-        assert_eq!(has_policy, [false, true], "{policy}");
+        let rules = authz::rbac::enforced_rules(log.state.mesh(), &filter, dialect).unwrap();
+        assert!(rules.policies.contains_key(policy), "{policy}");
     }
 }
 

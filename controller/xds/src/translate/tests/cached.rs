@@ -1,5 +1,5 @@
-//! A Kubernetes mesh at feature level 2 that is read through one cache, so that a test also fails
-//! if a change does not invalidate a resource.
+//! A Kubernetes mesh that is read through one cache, so that a test also fails if a change does not
+//! invalidate a resource.
 
 use serde_json::{Value, json};
 
@@ -17,8 +17,7 @@ pub(super) struct CachedMesh {
 impl CachedMesh {
     /// Creates the namespaces `shop` and `bank`.
     pub(super) fn new() -> Self {
-        let mut log = TestLog::new();
-        log.set_level(2);
+        let log = TestLog::new();
         let cache = ResourceCache::new(&log.state);
         let mut mesh = Self { log, cache };
         mesh.observe(|observation| {

@@ -22,7 +22,6 @@ const GUEST: &str = "spiffe://test.mesh/ns/shop/sa/guest";
 /// Returns a mesh with the service `web` and one of its workloads for each dialect.
 pub(super) fn mesh() -> TestLog {
     let mut log = TestLog::new();
-    log.set_level(xds_api::node::LEVEL);
     let trust = SetTrust {
         roots: vec![Root {
             certificate: vec![7; 100].into(),
@@ -139,7 +138,7 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
             http_route(""),
             http_route("timeouts: {backendRequest: 1s}, "),
         ],
-        // `backend_timeout_covers_the_body_from_level_4` tests this.
+        // `backend_timeout_covers_the_body` tests this.
         Feature::RetriedBodies => return None,
         Feature::RouteRetries => [http_route(""), http_route("retry: {codes: [500]}, ")],
         Feature::SessionPersistence => [http_route(""), http_route("sessionPersistence: {}, ")],
@@ -336,19 +335,6 @@ fn rejects_all(dialect: Dialect, log: &TestLog) -> bool {
     })
 }
 
-/// Returns whether the proxyless gRPC server has the deny filter that replaces a rate limit.
-fn grpc_server_denies_for_rate_limit(log: &TestLog) -> bool {
-    let name = format!("serve/shop/{}/0.0.0.0:8080", Dialect::Grpc.name()).into();
-    let found = translate(
-        Dialect::Grpc,
-        log.state.mesh(),
-        TypeUrl::Listener,
-        &name,
-        None,
-    );
-    found.is_some_and(|found| String::from_utf8_lossy(found.resource.body()).contains("rate-limit"))
-}
-
 #[test]
 fn capability_table_matches_the_resources_sent() {
     for row in &TABLE {
@@ -365,8 +351,7 @@ fn capability_table_matches_the_resources_sent() {
             let support = row.feature.support(dialect);
             let is_rejected = matches!(support, SupportLevel::Rejected(_));
             let expected = (support.is_sent() || is_rejected, is_rejected);
-            let is_denied = dialect == Dialect::Grpc && grpc_server_denies_for_rate_limit(&with);
-            let found = (is_changed, is_denied || rejects_all(dialect, &with));
+            let found = (is_changed, rejects_all(dialect, &with));
             assert_eq!(found, expected, "{:?} {dialect:?}: {support}", row.feature);
         }
     }

@@ -1,4 +1,4 @@
-//! From its feature level, a native proxy can tell a default connect timeout from a configured one.
+//! A native proxy can tell a default connect timeout from a configured one.
 
 use serde_json::{Value, json};
 use xds_api::envoy::config::core::v3::Metadata;
@@ -6,7 +6,6 @@ use xds_api::maille::v1::{Destination, EndpointExtra};
 
 use super::capabilities::manifest;
 use super::*;
-use controller_model::kinds::traffic_policy::LAST_CONNECT_LEVEL;
 use controller_model::peering::UpdateLink;
 use controller_model::testing::peering::{peering, remote, update_link};
 use controller_model::testing::service;
@@ -15,23 +14,13 @@ const WEB: &str = "default/web:80";
 
 fn log_with(objects: &str) -> TestLog {
     let mut log = TestLog::new();
-    log.set_level(LAST_CONNECT_LEVEL);
     log.put(&(service("web") + objects)).into_result().unwrap();
     log
 }
 
-/// Returns a resource at the previous feature level, and at the new one.
-fn at_both_levels<M: Message + Default>(
-    log: &TestLog,
-    dialect: Dialect,
-    kind: TypeUrl,
-    name: &str,
-) -> [M; 2] {
-    [LAST_CONNECT_LEVEL - 1, LAST_CONNECT_LEVEL].map(|level| {
-        let mesh = log.state.mesh().at_level(level);
-        let found = translate(dialect, &mesh, kind, &name.into(), None).unwrap();
-        M::decode(found.resource.body().clone()).unwrap()
-    })
+fn get<M: Message + Default>(log: &TestLog, dialect: Dialect, kind: TypeUrl, name: &str) -> M {
+    let found = translate(dialect, log.state.mesh(), kind, &name.into(), None).unwrap();
+    M::decode(found.resource.body().clone()).unwrap()
 }
 
 fn extension<M: Message + Default>(metadata: Option<Metadata>) -> M {
@@ -43,15 +32,14 @@ fn extension<M: Message + Default>(metadata: Option<Metadata>) -> M {
 fn only_the_default_is_extended_for_the_last_attempt() {
     let check = |objects: &str, name: &str, expected: Option<i64>| {
         let log = log_with(objects);
-        let clusters = |dialect| at_both_levels::<Cluster>(&log, dialect, TypeUrl::Cluster, name);
-        let seconds = clusters(Dialect::Native).map(|cluster| {
-            assert_eq!(cluster.connect_timeout.unwrap().seconds, 1);
-            let destination: Destination = extension(cluster.metadata);
-            destination.last_connect_timeout.map(|last| last.seconds)
-        });
-        assert_eq!(seconds, [None, expected], "{objects}");
-        let [before, after] = clusters(Dialect::Envoy).map(|it| (it.connect_timeout, it.metadata));
-        assert_eq!(before, after);
+        let [native, envoy] = [Dialect::Native, Dialect::Envoy]
+            .map(|dialect| get::<Cluster>(&log, dialect, TypeUrl::Cluster, name));
+        assert_eq!(native.connect_timeout.unwrap().seconds, 1);
+        let destination: Destination = extension(native.metadata);
+        let seconds = destination.last_connect_timeout.map(|last| last.seconds);
+        assert_eq!(seconds, expected, "{objects}");
+        assert_eq!(envoy.connect_timeout.unwrap().seconds, 1);
+        assert_eq!(envoy.metadata, None);
     };
     let web = |kind, spec| manifest(kind, ("default", "web"), spec);
     check("", WEB, Some(10));
@@ -78,13 +66,10 @@ fn a_remote_endpoint_reports_whether_its_timeout_is_the_default() {
         };
         update_link(&mut log, update);
         let name = "default/web.clusterset:80";
-        let found = at_both_levels(&log, Dialect::Native, TypeUrl::Endpoints, name);
-        let flags = found.map(|assignment: ClusterLoadAssignment| {
-            let endpoint = &assignment.endpoints[0].lb_endpoints[0];
-            let extra: EndpointExtra = extension(endpoint.metadata.clone());
-            extra.remote.unwrap().is_timeout_default
-        });
-        assert_eq!(flags, [false, expected]);
+        let found: ClusterLoadAssignment = get(&log, Dialect::Native, TypeUrl::Endpoints, name);
+        let endpoint = &found.endpoints[0].lb_endpoints[0];
+        let extra: EndpointExtra = extension(endpoint.metadata.clone());
+        assert_eq!(extra.remote.unwrap().is_timeout_default, expected);
     };
     check(json!({}), true);
     check(json!({"connectTimeout": "2s"}), false);

@@ -97,9 +97,12 @@ fn port_declared_http_by_services_accepts_only_http() {
     check(&["http", "grpc"], true);
     // A service that declares nothing does not conflict with HTTP.
     check(&["", "http"], true);
-    for declared in [&["http", "tcp"][..], &["https", "grpc"], &["tcp"], &[""]] {
+    for declared in [&["http", "tcp"][..], &["https", "grpc"], &[""]] {
         check(declared, false);
     }
+    let opaque = pods_behind(&["tcp"]);
+    assert_eq!(ports(&opaque, "native"), [(8080, Protocol::Tcp)]);
+    assert_eq!(mesh_chains(&opaque, "envoy"), ["http 8080", "tcp 8080"]);
 }
 
 #[test]

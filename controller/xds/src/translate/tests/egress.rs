@@ -6,8 +6,6 @@ use xds_api::maille::v1::Destination;
 
 use super::cached::CachedMesh;
 use super::*;
-use crate::translate::native::deny_for_older_proxy;
-use controller_model::kinds::feature_levels::unsupported_field;
 
 const PORT: &str = "shop/api.external:80";
 
@@ -72,35 +70,11 @@ fn envoy_has_a_virtual_host_for_each_exact_host_with_its_policy() {
 }
 
 #[test]
-fn an_external_service_applies_to_its_namespace_and_older_proxies_fail_closed() {
-    let mut mesh = api();
-    let egress = json!({"overrides": [{"namespace": "shop", "mode": "Deny"}]});
-    let settings = json!({ "egress": egress });
-    mesh.put(Kind::MeshSettings, "maille-system/default", settings);
-    let mesh = mesh.log.state.mesh();
-    let name: Arc<str> = "out/192.0.2.1:443".into();
-    for (namespace, targets, level, is_dropped) in [
-        ("shop", 1, 1, true),
-        ("shop", 1, 2, false),
-        ("bank", 0, 1, false),
-    ] {
-        assert_eq!(mesh.external_targets(namespace).len(), targets);
-        let listener = deny_for_older_proxy(mesh, namespace, level, &name);
-        assert_eq!(listener.is_some(), is_dropped, "{namespace} at {level}");
-    }
-}
-
-#[test]
-fn references_to_external_services_wait_for_the_feature_level() {
-    let backends = json!({"rules": [{"backendRefs": [reference()]}]});
-    for (kind, spec) in [
-        (Kind::HttpRoute, json!({"parentRefs": [reference()]})),
-        (Kind::TcpRoute, backends),
-        (Kind::TrafficPolicy, json!({"targetRef": reference()})),
-    ] {
-        let object = json!({ "spec": spec }).to_string();
-        assert!(unsupported_field(kind, &object, 1).is_some(), "{object}");
-        assert!(unsupported_field(kind, &object, 2).is_none(), "{object}");
+fn an_external_service_applies_to_its_namespace() {
+    let mesh = api();
+    for (namespace, targets) in [("shop", 1), ("bank", 0)] {
+        let found = mesh.log.state.mesh().external_targets(namespace);
+        assert_eq!(found.len(), targets, "{namespace}");
     }
 }
 
@@ -136,9 +110,6 @@ fn another_namespace_cannot_choose_the_host_that_an_envoy_resolves() {
             assert_eq!(is_used, expected, "{name} for {client:?}");
         }
     };
-    mesh.log.set_level(3);
-    check(&mesh, "bank", true);
-    mesh.log.set_level(4);
     check(&mesh, "bank", false);
     check(&mesh, "shop", true);
 }

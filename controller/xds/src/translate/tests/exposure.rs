@@ -46,8 +46,6 @@ fn an_external_address_leads_to_the_service_that_has_the_port() {
     check(&mesh, "192.0.2.1:80", Some("web:80"));
     check(&mesh, "192.0.2.1:81", Some("db:81"));
     check(&mesh, "192.0.2.1:82", None);
-    let older = mesh.log.state.mesh().at_level(1);
-    assert_eq!(older.service_at("192.0.2.1:80".parse().unwrap()), None);
     mesh.put_service("shop/web", json!({}));
     check(&mesh, "192.0.2.1:80", None);
 }

@@ -50,22 +50,20 @@ fn change(log: &mut TestLog, apply: impl FnOnce(&mut TestLog)) {
 
 /// Expects the export to which `next` fails over, or else a part of the reported cause.
 #[track_caller]
-fn check(level: u32, objects: &[&str], exports: &[&str], expected: Result<&str, &str>) {
+fn check(objects: &[&str], exports: &[&str], expected: Result<&str, &str>) {
     for is_imported_first in [false, true] {
-        check_in_order(is_imported_first, level, objects, exports, expected);
+        check_in_order(is_imported_first, objects, exports, expected);
     }
 }
 
 #[track_caller]
 fn check_in_order(
     is_imported_first: bool,
-    level: u32,
     objects: &[&str],
     exports: &[&str],
     expected: Result<&str, &str>,
 ) {
     let mut log = peered_log();
-    log.set_level(level);
     log.put(&["web", "next", "other"].map(service).concat())
         .into_result()
         .unwrap();
@@ -115,9 +113,8 @@ fn a_version_fails_over_to_its_own_export_or_else_to_its_parents() {
         format!("{{matches: [{{headers: [{{name: a, value: b}}]}}], {NEXT}}}, {{{WEB}}}");
     for rules in [SPLIT, &format!("{{{NEXT}}}"), &by_header] {
         let route = route("web", rules);
-        check(4, &[&route], &["web"], Ok("web"));
-        check(4, &[&route], &["web", "next"], Ok("next"));
-        check(3, &[&route], &["web"], Err("finalize"));
+        check(&[&route], &["web"], Ok("web"));
+        check(&[&route], &["web", "next"], Ok("next"));
     }
 }
 
@@ -127,10 +124,9 @@ fn another_application_fails_over_only_to_its_own_export() {
         "web",
         &format!("{{matches: [{{path: {{value: /a}}}}], {NEXT}}}, {{{WEB}}}"),
     );
-    check(4, &[&by_path], &["web"], Err("ServiceExport"));
-    check(4, &[&by_path], &["web", "next"], Ok("next"));
+    check(&[&by_path], &["web"], Err("ServiceExport"));
+    check(&[&by_path], &["web", "next"], Ok("next"));
     check(
-        4,
         &[&route("web", SPLIT), &route("other", SPLIT)],
         &["web"],
         Err("ServiceExport"),
@@ -139,10 +135,10 @@ fn another_application_fails_over_only_to_its_own_export() {
         "web",
         &format!("{{matches: [{{path: {{value: /a}}}}], {NEXT}}}"),
     );
-    check(4, &[&lone], &["web"], Err("ServiceExport"));
+    check(&[&lone], &["web"], Err("ServiceExport"));
     let mirror = "{type: RequestMirror, requestMirror: {backendRef: {name: next, port: 80}}}";
     let mirrored = route("web", &format!("{{filters: [{mirror}], {WEB}}}"));
-    check(4, &[&mirrored], &["web", "next"], Err(""));
+    check(&[&mirrored], &["web", "next"], Err(""));
 }
 
 #[test]
@@ -168,7 +164,6 @@ fn a_backends_own_policies_take_precedence() {
         ),
     ] {
         check(
-            4,
             &[&route("web", SPLIT), &policy(kind, "next", fields)],
             &["web"],
             expected,
@@ -181,10 +176,5 @@ fn a_canary_at_a_gateway_is_reported() {
     let spec = "gatewayClassName: maille, listeners: [{name: http, port: 80, protocol: HTTP}]";
     let gateway = manifest(Kind::Gateway, ("default", "edge"), spec);
     let route = route("edge", SPLIT).replace("kind: Service", "kind: Gateway");
-    check(
-        4,
-        &[&gateway, &route],
-        &["web"],
-        Err("belongs to a gateway"),
-    );
+    check(&[&gateway, &route], &["web"], Err("belongs to a gateway"));
 }

@@ -88,7 +88,7 @@ fn header_conditions_select_a_copy_of_the_route() {
 }
 
 #[test]
-fn listeners_have_the_fault_filter_only_with_a_policy() {
+fn envoy_has_the_fault_filters_in_advance_and_grpc_only_with_a_policy() {
     let filter_counts = |mesh: &CachedMesh| {
         let get = |dialect: Dialect, name: &str| -> Listener {
             mesh.get(dialect, TypeUrl::Listener, name).unwrap()
@@ -105,20 +105,7 @@ fn listeners_have_the_fault_filter_only_with_a_policy() {
         })
     };
     let mut mesh = web();
-    assert_eq!(filter_counts(&mesh), [1, 1]);
+    assert_eq!(filter_counts(&mesh), [4, 1]);
     put_policy(&mut mesh, "p", json!({"targetRef": {"name": "web"}}));
     assert_eq!(filter_counts(&mesh), [4, 2]);
-}
-
-#[test]
-fn an_older_sidecar_receives_no_faults() {
-    let older_routes = |mesh: &CachedMesh| {
-        let older = mesh.log.state.mesh().at_level(1);
-        let found = translate(Dialect::Native, &older, TypeUrl::Route, &PORT.into(), None);
-        found.unwrap().resource.body().clone()
-    };
-    let mut mesh = web();
-    let before = older_routes(&mesh);
-    put_policy(&mut mesh, "p", json!({"targetRef": {"name": "web"}}));
-    assert_eq!(older_routes(&mesh), before);
 }

@@ -29,7 +29,6 @@ fn route_spec(hostnames: Value, backend_namespace: &str) -> Value {
 
 fn edge() -> CachedMesh {
     let mut mesh = CachedMesh::new();
-    mesh.log.set_level(3);
     mesh.put(Kind::Gateway, "shop/edge", gateway_spec(json!({})));
     mesh
 }
@@ -74,60 +73,6 @@ fn listeners_share_a_virtual_host_unless_a_policy_names_their_ports() {
     let policy = json!({"targetRef": target, "rules": [{"to": [{"ports": [81]}]}]});
     mesh.put(Kind::AuthorizationPolicy, "shop/p", policy);
     check(&mesh, "a.test", &["any/a.test", "alt/a.test"]);
-}
-
-#[test]
-fn a_proxy_of_level_2_gets_no_new_field_and_fails_closed() {
-    use xds_api::maille::v1::{self, authorization_rule::Action};
-    let target = json!({"kind": "Gateway", "name": "edge"});
-    let rules = json!([{"from": [{"clientCertificate": {}}]}]);
-    let check = |kind: Kind, mut spec: Value, expected: &[Action], default_deny: bool| {
-        let mut mesh = edge();
-        spec["targetRef"] = target.clone();
-        mesh.put(kind, "shop/p", spec);
-        let (old, name) = (
-            mesh.log.state.mesh().at_level(2),
-            "gateway/shop/edge".into(),
-        );
-        let resource = translate(Dialect::Native, &old, TypeUrl::Listener, &name, None).unwrap();
-        let metadata = Listener::decode(resource.resource.body().clone())
-            .unwrap()
-            .metadata;
-        let packed = metadata
-            .unwrap()
-            .typed_filter_metadata
-            .remove("maille.v1")
-            .unwrap();
-        let listener = &v1::Gateway::decode(packed.value).unwrap().ports[0].listeners[0];
-        let policy = listener.policy.clone().unwrap_or_default();
-        let actions: Vec<Action> = policy.rules.iter().map(|rule| rule.action()).collect();
-        assert_eq!(
-            (&actions[..], policy.default_deny),
-            (expected, default_deny)
-        );
-        let mut conditions = policy.rules.iter().flat_map(|rule| &rule.conditions);
-        assert!(conditions.all(|it| it.client_certificate.is_none()));
-        assert_eq!(listener.http_policy, None);
-    };
-    check(Kind::HttpPolicy, json!({"realIP": true}), &[], false);
-    check(
-        Kind::HttpPolicy,
-        json!({"clientCertificateHeaders": "Names"}),
-        &[Action::Deny],
-        false,
-    );
-    check(
-        Kind::AuthorizationPolicy,
-        json!({"rules": rules}),
-        &[],
-        true,
-    );
-    check(
-        Kind::AuthorizationPolicy,
-        json!({"rules": rules, "action": "Deny"}),
-        &[Action::Deny],
-        false,
-    );
 }
 
 #[test]

@@ -3,7 +3,6 @@
 use serde_json::{Value, json};
 use xds_api::gateway::{SCOPE_KEY, shard_of};
 use xds_api::maille::v1;
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::cached::CachedMesh;
 use super::*;
@@ -39,9 +38,8 @@ fn put_gateway(mesh: &mut CachedMesh, listeners: &[Value], sets_from: &str) {
     mesh.put(Kind::Gateway, "shop/edge", spec);
 }
 
-fn edge(level: u32, listeners: &[Value]) -> CachedMesh {
+fn edge(listeners: &[Value]) -> CachedMesh {
     let mut mesh = CachedMesh::new();
-    mesh.log.set_level(level);
     put_gateway(&mut mesh, listeners, "All");
     mesh
 }
@@ -128,8 +126,7 @@ fn a_gateways_own_listener_keeps_its_host_whatever_its_problem() {
         ("HTTP", vec![broken("HTTP")], "admin#closed"),
     ] {
         let all = [vec![listener("any", fallback, "")], lost].concat();
-        check_listeners(&edge(PROTECTION_LEVEL - 1, &all), &["any"]);
-        let mut mesh = edge(PROTECTION_LEVEL, &all);
+        let mut mesh = edge(&all);
         check_listeners(&mesh, &["any", closed]);
         put_set(&mut mesh, listener("thief", fallback, HOST));
         check_listeners(&mesh, &["any", closed]);
@@ -139,7 +136,7 @@ fn a_gateways_own_listener_keeps_its_host_whatever_its_problem() {
 #[test]
 fn a_broken_listener_set_closes_its_host_but_not_that_of_another_tenant() {
     let any = [listener("any", "HTTP", "")];
-    let mut mesh = edge(PROTECTION_LEVEL, &any);
+    let mut mesh = edge(&any);
     put_set(&mut mesh, broken("HTTP"));
     put_route(&mut mesh, Kind::HttpRoute, "bank/admin", Kind::ListenerSet);
     check_listeners(&mesh, &["any"]);
@@ -169,7 +166,7 @@ fn a_detached_tls_route_closes_only_its_own_backend() {
         ("bank/other", &["bank/admin#detached", "bank/other#0"][..]),
         ("shop/other", &["shop/other#0"]),
     ] {
-        let mut mesh = edge(PROTECTION_LEVEL, &any);
+        let mut mesh = edge(&any);
         put_gateway(&mut mesh, &any, "Same");
         put_set(&mut mesh, listener("admin", "TLS", HOST));
         put_route(&mut mesh, Kind::TlsRoute, "bank/admin", Kind::ListenerSet);
@@ -183,7 +180,7 @@ fn a_detached_tls_route_closes_only_its_own_backend() {
 fn a_namespace_that_is_not_admitted_closes_no_shared_backend() {
     let mut private = listener("any", "HTTP", "");
     private["allowedRoutes"] = json!({});
-    let mut mesh = edge(PROTECTION_LEVEL, &[private]);
+    let mut mesh = edge(&[private]);
     let parent = json!({"group": GROUP, "kind": "Gateway", "name": "edge", "namespace": "shop"});
     let shared = json!({"group": "maille.dev", "kind": "ExternalService", "namespace": "maille-system", "name": "api", "port": 80});
     let rules = json!([{"backendRefs": [shared, {"name": "web", "port": 80}]}]);
@@ -198,7 +195,7 @@ fn a_namespace_that_is_not_admitted_closes_no_shared_backend() {
 
 #[test]
 fn a_rule_affects_no_backend_that_it_may_not_use() {
-    let mut mesh = edge(PROTECTION_LEVEL, &[listener("any", "HTTP", "")]);
+    let mut mesh = edge(&[listener("any", "HTTP", "")]);
     let parent = json!({"group": GROUP, "kind": "Gateway", "name": "edge", "namespace": "shop"});
     let backends = ["shop", "bank"].map(|it| json!({"name": "web", "namespace": it, "port": 80}));
     let spec =
@@ -216,7 +213,7 @@ fn a_rule_affects_no_backend_that_it_may_not_use() {
 fn a_namespace_that_is_not_admitted_guards_only_its_own_backends_that_are_in_use() {
     let mut private = listener("any", "HTTP", "");
     private["allowedRoutes"] = json!({"namespaces": {"from": "Same"}});
-    let mut mesh = edge(PROTECTION_LEVEL, &[private]);
+    let mut mesh = edge(&[private]);
     for (name, from) in [("shop/grant", "bank"), ("bank/grant", "shop")] {
         let from = json!({"group": GROUP, "kind": "HTTPRoute", "namespace": from});
         let spec = json!({"from": [from], "to": [{"group": "", "kind": "Service"}]});
@@ -249,7 +246,7 @@ fn a_namespace_that_is_not_admitted_guards_only_its_own_backends_that_are_in_use
 
 #[test]
 fn the_clients_of_a_listener_that_validates_them_go_to_no_other_tenant() {
-    let mut mesh = edge(PROTECTION_LEVEL, &[listener("any", "TLS", "")]);
+    let mut mesh = edge(&[listener("any", "TLS", "")]);
     let mut validating = broken("HTTPS");
     validating["tls"]["options"] = json!({"maille.dev/client-ca-secret": "ca"});
     put_set(&mut mesh, validating);

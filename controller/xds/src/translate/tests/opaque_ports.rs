@@ -156,7 +156,6 @@ fn a_policy_for_a_service_covers_the_pods_that_its_slices_list() {
 #[test]
 fn a_tcp_route_does_not_hide_requests_from_a_rate_limit() {
     let mut mesh = with_server();
-    mesh.log.set_level(xds_api::node::PROTECTION_LEVEL);
     mesh.put_service(
         "shop/web",
         json!({"ports": [{"port": 80, "targetPort": 8080}]}),

@@ -1,4 +1,4 @@
-//! Only current native proxies learn of peered meshes.
+//! Only native proxies learn of peered meshes.
 
 use xds_api::type_url::TypeUrl;
 
@@ -8,7 +8,7 @@ use controller_capabilities::Dialect;
 use controller_model::peering::UpdateLink;
 use controller_model::testing::peering::{export, peered_log, remote, update_link};
 use controller_model::testing::{instance, service};
-use controller_model::{Command, Kind, Mesh};
+use controller_model::{Command, Kind};
 
 #[test]
 fn other_clients_neither_trust_nor_call_a_peered_mesh() {
@@ -24,22 +24,20 @@ fn other_clients_neither_trust_nor_call_a_peered_mesh() {
     };
     update_link(&mut log, update);
 
-    let current = log.state.mesh();
-    let older = current.at_level(2);
+    let mesh = log.state.mesh();
     for (kind, name) in [
         (TypeUrl::Endpoints, "default/web:80"),
         (TypeUrl::Endpoints, "default/web.clusterset:80"),
         (TypeUrl::Listener, "in/default/web-1"),
     ] {
-        let names_east = |dialect, mesh: &Mesh| {
+        let names_east = |dialect| {
             let found = translate(dialect, mesh, kind, &name.into(), None);
             found.is_some_and(|it| String::from_utf8_lossy(it.resource.body()).contains("east"))
         };
-        assert!(names_east(Dialect::Native, current), "{name}");
-        assert!(!names_east(Dialect::Native, &older), "{name}");
-        assert!(!names_east(Dialect::Envoy, current), "{name}");
-        assert!(!names_east(Dialect::Grpc, current), "{name}");
+        assert!(names_east(Dialect::Native), "{name}");
+        assert!(!names_east(Dialect::Envoy), "{name}");
+        assert!(!names_east(Dialect::Grpc), "{name}");
     }
     let validator = crate::translate::authz::revoked::validator;
-    assert!(validator(current).is_some() && validator(&older).is_none());
+    assert!(validator(mesh).is_some());
 }

@@ -89,24 +89,3 @@ fn a_mesh_wide_policy_follows_the_number_of_replicas() {
     mesh.remove_pod("web-2");
     assert_eq!(replicas(&mesh), 1);
 }
-
-#[test]
-fn an_older_sidecar_denies_the_port_only_for_an_enforced_limit_at_level_2() {
-    for (level, audit, expected) in [(2, false, 1), (2, true, 0), (3, false, 0)] {
-        let mut log = limited(json!({"audit": audit})).log;
-        log.set_level(level);
-        let older = log.state.mesh().at_level(1);
-        let found = translate(
-            Dialect::Native,
-            &older,
-            TypeUrl::Listener,
-            &LISTENER.into(),
-            None,
-        );
-        let inbound = inbound_of(Listener::decode(found.unwrap().resource.body().clone()).unwrap());
-        assert!(inbound.rate_limits.is_empty());
-        let rules = inbound.ports.iter().flat_map(|port| &port.rules);
-        let denials = rules.filter(|rule| rule.action() == v1::authorization_rule::Action::Deny);
-        assert_eq!(denials.count(), expected, "level {level}, audit: {audit}");
-    }
-}

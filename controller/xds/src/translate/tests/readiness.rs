@@ -102,7 +102,6 @@ fn a_service_with_a_selector_also_has_the_endpoints_of_its_slices() {
             .collect()
     };
     assert_eq!(ports(mesh.log.state.mesh()), [8080, 8080, 9090, 9090]);
-    assert_eq!(ports(&mesh.log.state.mesh().at_level(1)), [8080]);
     mesh.remove_pod("listed-2");
     check(&mesh, &[1]);
 }

@@ -70,10 +70,9 @@ fn a_routes_policy_guards_its_paths_or_fails_closed() {
 }
 
 #[test]
-fn from_level_4_only_a_more_specific_rule_is_left_out() {
+fn only_a_more_specific_rule_is_left_out() {
     use crate::translate::route::server_side::{request_patterns, selection};
     let mut mesh = CachedMesh::new();
-    mesh.log.set_level(3);
     let header = json!([{"name": "x-tier", "value": "gold"}]);
     let matches = [
         ("writes", json!({"method": "POST"})),
@@ -96,21 +95,14 @@ fn from_level_4_only_a_more_specific_rule_is_left_out() {
         "shop/r",
         json!({"parentRefs": parents, "rules": [{}]}),
     );
-    put_jwt(&mut mesh, "shop/a", "writes", "one");
-    let before = mesh.log.state.mesh();
+    let mesh = mesh.log.state.mesh();
     let [http, grpc] =
         [Kind::HttpRoute, Kind::GrpcRoute].map(|it| ObjectKey::new(it, Name::new("shop", "r")));
-    let describe = |mesh: &controller_model::Mesh| {
-        let excluded = &request_patterns(mesh, &http, Some("writes"))[0].excluded;
-        let excluded: Vec<&str> = excluded.iter().map(|it| it.paths[0].as_str()).collect();
-        let limits = [true, false].map(|it| selection(mesh, &http, Some("writes"), it).len());
-        let methods = &request_patterns(mesh, &grpc, None)[0].methods;
-        format!("{excluded:?} {limits:?} {methods:?}")
-    };
-    assert_eq!(describe(before), r#"["/login", "/api"] [4, 4] ["POST"]"#);
-    assert_eq!(describe(&before.finalized()), r#"["/login"] [2, 4] []"#);
-    let of_gold = request_patterns(&before.finalized(), &http, Some("gold"));
-    assert_eq!(of_gold[0].excluded, []);
-    let named = crate::widened_route_policies(before);
-    assert_eq!(named[0].0.to_string(), "JWTPolicy shop/a");
+    let excluded = &request_patterns(mesh, &http, Some("writes"))[0].excluded;
+    let excluded: Vec<&str> = excluded.iter().map(|it| it.paths[0].as_str()).collect();
+    assert_eq!(excluded, ["/login"]);
+    let limits = [true, false].map(|it| selection(mesh, &http, Some("writes"), it).len());
+    assert_eq!(limits, [2, 4]);
+    assert!(request_patterns(mesh, &grpc, None)[0].methods.is_empty());
+    assert_eq!(request_patterns(mesh, &http, Some("gold"))[0].excluded, []);
 }

@@ -4,19 +4,17 @@ use xds_api::maille::v1::RouteRetry;
 
 use super::*;
 
-/// Checks a summary of the retries that a client at `level` receives. The port's `TrafficPolicy`
-/// has other retries.
+/// Checks a summary of the retries that a client receives. The port's `TrafficPolicy` has other
+/// retries.
 #[track_caller]
-fn check(retry: &str, dialect: Dialect, level: u32, expected: &str) {
+fn check(retry: &str, dialect: Dialect, expected: &str) {
     let objects = format!(
         "apiVersion: maille.dev/v1alpha1\nkind: TrafficPolicy\nmetadata: {{name: web, namespace: shop}}\nspec: {{targetRef: {{name: web}}, retries: {{attempts: 7, on: [5xx], perTryTimeout: 2s}}}}\n---\napiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {{name: web, namespace: shop}}\nspec: {{parentRefs: [{{kind: Service, name: web}}], rules: [{{retry: {{{retry}}}, backendRefs: [{{name: web, port: 80}}]}}]}}\n"
     );
     let mut log = mesh("");
-    assert!(log.put(&objects).into_result().is_err(), "at level 1");
-    log.set_level(2);
     log.put(&objects).into_result().unwrap();
-    let (seen, name) = (log.state.mesh().at_level(level), "shop/web:80".into());
-    let found = translate(dialect, &seen, TypeUrl::Route, &name, None).unwrap();
+    let name = "shop/web:80".into();
+    let found = translate(dialect, log.state.mesh(), TypeUrl::Route, &name, None).unwrap();
     let decoded = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
     let route = &decoded.virtual_hosts[0].routes[0];
     let Some(Action::Route(action)) = &route.action else {
@@ -44,19 +42,16 @@ fn a_rule_replaces_the_retries_of_the_traffic_policy() {
             "3 on connect-failure,refused-stream,reset,retriable-status-codes [500], per try Some(2), minimum {minimum}"
         )
     };
-    check(full, Dialect::Native, 2, &expected("Some(100)"));
-    check(full, Dialect::Native, 1, &expected("None"));
-    check(full, Dialect::Envoy, 2, &expected("None"));
+    check(full, Dialect::Native, &expected("Some(100)"));
+    check(full, Dialect::Envoy, &expected("None"));
     check(
         full,
         Dialect::Grpc,
-        2,
         "3 on unavailable [], per try None, minimum None",
     );
     check(
         "",
         Dialect::Native,
-        2,
         "1 on connect-failure,refused-stream,reset [], per try Some(2), minimum Some(0)",
     );
 }

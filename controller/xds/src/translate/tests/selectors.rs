@@ -3,7 +3,6 @@
 mod ports;
 
 use xds_api::maille::v1;
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::*;
 use controller_model::testing::{instance, service};
@@ -15,7 +14,6 @@ const PORT: &str = "targetRef: {name: web, port: 80}";
 /// Returns a mesh whose Service `web` leads to port 8080 of the workload `web-1`.
 fn web_mesh() -> TestLog {
     let mut log = TestLog::new();
-    log.set_level(PROTECTION_LEVEL);
     let services = [service("web"), service("auth")].concat();
     log.put(&services).into_result().unwrap();
     let register = Command::Register(instance("web-1", 1));
@@ -97,7 +95,7 @@ fn is_conflicted(log: &TestLog, kind: Kind, namespace: &str, name: &str) -> bool
 }
 
 #[test]
-fn a_selector_covers_undeclared_ports_or_closes_them() {
+fn a_selector_covers_undeclared_ports() {
     let mut log = web_mesh();
     apply_jwt(&mut log, "p", SELECTOR, "a");
     let auth = format!("{SELECTOR}, backendRef: {{name: auth, port: 80}}");
@@ -115,15 +113,6 @@ fn a_selector_covers_undeclared_ports_or_closes_them() {
     assert!(current.rate_limits[0].all_ports);
     assert_eq!(current.rate_limits[0].replicas.unwrap().native, 1);
 
-    let older = inbound(&mesh.at_level(3), "default");
-    assert_eq!(older.ports[0].rules, current.ports[0].rules);
-    assert_eq!(older.ports[0].jwt, current.ports[0].jwt);
-    assert_eq!(older.ports[0].auth_checks.len(), 1);
-    assert!(older.default_jwt.is_none() && older.default_auth_checks.is_empty());
-    assert!(older.default_rules.iter().any(|it| it.conditions.is_none()));
-    assert!(!older.rate_limits[0].all_ports);
-    assert_eq!(older.rate_limits[0].ports, [8080]);
-
     for (name, spec, reason) in [
         ("twin", auth.clone(), "same target"),
         ("p", auth.replace("auth", "web"), "its own authorizer"),
@@ -134,20 +123,12 @@ fn a_selector_covers_undeclared_ports_or_closes_them() {
 }
 
 #[test]
-fn a_proxy_that_cannot_check_types_accepts_no_token() {
+fn token_types_are_sent_as_media_types() {
     let mut log = web_mesh();
     apply_jwt(&mut log, "p", SERVICE, "a, tokenTypes: [AT+jwt]");
-    let issuers = |mesh: &Mesh| {
-        inbound(mesh, "default")
-            .ports
-            .remove(0)
-            .jwt
-            .unwrap()
-            .issuers
-    };
-    let mesh = log.state.mesh();
-    assert_eq!(issuers(mesh)[0].token_types, ["application/at+jwt"]);
-    assert!(issuers(&mesh.at_level(3)).is_empty());
+    let config = inbound(log.state.mesh(), "default");
+    let issuers = &config.ports[0].jwt.as_ref().unwrap().issuers;
+    assert_eq!(issuers[0].token_types, ["application/at+jwt"]);
 }
 
 #[test]
@@ -184,9 +165,8 @@ fn no_policy_displaces_another_without_a_warning() {
 }
 
 #[test]
-fn the_oldest_of_two_kubernetes_policies_wins_from_level_4() {
+fn the_oldest_of_two_kubernetes_policies_wins() {
     let mut log = TestLog::new();
-    log.set_level(3);
     log.run(Command::Observe(shop(1)));
     let gateway = "targetRef: {kind: Gateway, name: edge}";
     let kinds = [
@@ -207,18 +187,8 @@ fn the_oldest_of_two_kubernetes_policies_wins_from_level_4() {
         let policies = controller_model::gateway::rule_policies(log.state.mesh(), &key, None);
         policies.external_auth.unwrap().0.name.clone()
     };
-    check(log.state.mesh(), "shop", "dev", &["dev"]);
-    assert_eq!(at_gateway(&log), "dev");
-    let changes = format!("{:?}", log.state.mesh().reranked_policies());
-    log.set_level(PROTECTION_LEVEL);
-    assert!(
-        changes.contains("lose against JWTPolicy shop/prod"),
-        "{changes}"
-    );
-    assert!(changes.contains("where JWTPolicy shop/dev"), "{changes}");
 
     check(log.state.mesh(), "shop", "prod", &["prod"]);
-    check(&log.state.mesh().at_level(3), "shop", "prod", &["prod"]);
     assert_eq!(at_gateway(&log), "prod");
     for kind in kinds {
         let found = ["prod", "dev", "test"].map(|it| is_conflicted(&log, kind, "shop", it));

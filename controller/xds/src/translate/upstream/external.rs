@@ -3,9 +3,7 @@
 use crate::names::ServicePortRef;
 use controller_model::Mesh;
 use controller_model::gateway::Certificate;
-use controller_model::kinds::backend_tls_policy::{
-    BackendTlsPolicy, CLIENT_CERTIFICATE_LEVEL, TrustedRoots,
-};
+use controller_model::kinds::backend_tls_policy::{BackendTlsPolicy, TrustedRoots};
 use controller_model::policies::egress::{ExternalTarget, service_name};
 
 /// The TLS that a proxy originates.
@@ -40,11 +38,9 @@ impl OriginatedTls {
 pub(crate) fn originated_tls(mesh: &Mesh, target: ExternalTarget<'_>) -> Option<OriginatedTls> {
     let policy = mesh.tls_policy(target)?;
     let mut tls = OriginatedTls::new(mesh, policy);
-    if mesh.level() >= CLIENT_CERTIFICATE_LEVEL {
-        match mesh.client_certificate(policy) {
-            Ok(certificate) => tls.client_certificate = certificate,
-            Err(_) => tls.roots = None,
-        }
+    match mesh.client_certificate(policy) {
+        Ok(certificate) => tls.client_certificate = certificate,
+        Err(_) => tls.roots = None,
     }
     tls.server_name.take_if(|name| target.spec.covers(name));
     Some(tls)

@@ -3,9 +3,7 @@
 use crate::names::ServicePortRef;
 use controller_model::Mesh;
 use controller_model::kinds::DEFAULT_AFFINITY_SECONDS;
-use controller_model::kinds::traffic_policy::{
-    Algorithm, Balancer, Ejection, LAST_CONNECT_LEVEL, Limits, Retries,
-};
+use controller_model::kinds::traffic_policy::{Algorithm, Balancer, Ejection, Limits, Retries};
 use controller_model::kinds::{Duration, SessionAffinity, TrafficPolicySpec};
 
 /// Default timeout for connect plus handshake: far above any normal round trip, and well below
@@ -46,7 +44,7 @@ pub(crate) fn policy(mesh: &Mesh, port: &ServicePortRef) -> PortPolicy {
     });
     let balancer = configured.balancer.or(by_client).or(defaults.balancer);
     let connect_timeout = configured.connect_timeout.or(defaults.connect_timeout);
-    let extends_last_attempt = connect_timeout.is_none() && mesh.level() >= LAST_CONNECT_LEVEL;
+
     PortPolicy {
         balancer: balancer.unwrap_or_default(),
         affinity_timeout,
@@ -55,7 +53,7 @@ pub(crate) fn policy(mesh: &Mesh, port: &ServicePortRef) -> PortPolicy {
         retries: configured.retries.or(defaults.retries),
         timeout: configured.timeout.or(defaults.timeout),
         connect_timeout: connect_timeout.unwrap_or(CONNECT_TIMEOUT),
-        last_connect_timeout: extends_last_attempt.then_some(LAST_CONNECT_TIMEOUT),
+        last_connect_timeout: connect_timeout.is_none().then_some(LAST_CONNECT_TIMEOUT),
         ejection: ejection.filter(|ejection| ejection.consecutive_errors > 0),
         limits: configured.limits.or(defaults.limits).unwrap_or_default(),
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use controller_model::{Health, KUBE_PROXY_LEVEL, Mesh, Name, ServiceEndpoint};
+use controller_model::{Health, Mesh, Name, ServiceEndpoint};
 
 /// Keeps the ready endpoints or, if there are none, those that are terminating but still serving.
 ///
@@ -10,7 +10,7 @@ use controller_model::{Health, KUBE_PROXY_LEVEL, Mesh, Name, ServiceEndpoint};
 /// healthy one is left, and Envoy counts them when it decides to spill over to another zone.
 /// Services outside Kubernetes keep that fallback.
 pub fn retain_eligible(mesh: &Mesh, service: &Name, endpoints: &mut Vec<ServiceEndpoint>) {
-    if mesh.level() < KUBE_PROXY_LEVEL || !mesh.is_k8s_namespace(&service.namespace) {
+    if !mesh.is_k8s_namespace(&service.namespace) {
         return;
     }
     let is_ready = |endpoint: &ServiceEndpoint| endpoint.health == Health::Healthy;

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use xds_api::maille::v1::Protocol;
 use xds_api::maille::v1::authorization_rule::Action;
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::protocols;
 use crate::translate::authz::rbac::has_http_conditions;
@@ -16,11 +15,7 @@ use crate::translate::authz::rules::WorkloadRules;
 use crate::translate::rate_limits::WorkloadLimits;
 use crate::translate::upstream::protocol::{may_be_opaque, protocol};
 use controller_model::kinds::ServicePort;
-use controller_model::kinds::peering::PEERING_LEVEL;
 use controller_model::{Kind, Mesh, Name, ObjectKey, in_namespace};
-
-/// The feature level from which a Service's opaque ports are opaque to the server's sidecar too.
-const OPAQUE_PORTS_LEVEL: u32 = 2;
 
 /// Returns the protocol of every known port of a workload.
 ///
@@ -51,24 +46,20 @@ pub(crate) fn port_protocols(
     for port in http.difference(&opaque) {
         declare(*port, Protocol::Http);
     }
-    if mesh.level() >= OPAQUE_PORTS_LEVEL {
-        let routed = l4_routed_ports(mesh, &workload.namespace);
-        let rules = WorkloadRules::new(mesh, workload, labels);
-        let limits = LazyCell::new(|| WorkloadLimits::new(mesh, workload));
-        // A route must not hide the requests of a port from its rate limits and authorizers.
-        let is_inspected = |port| {
-            mesh.level() >= PROTECTION_LEVEL
-                && (limits.for_port(port).next().is_some() || !rules.auth.for_port(port).is_empty())
-        };
-        for (service, port, target) in ports {
-            if routed.contains(&(service.clone(), port.port)) && !is_inspected(target) {
-                opaque.insert(target);
-            }
+    let routed = l4_routed_ports(mesh, &workload.namespace);
+    let rules = WorkloadRules::new(mesh, workload, labels);
+    let limits = LazyCell::new(|| WorkloadLimits::new(mesh, workload));
+    // A route must not hide the requests of a port from its rate limits and authorizers.
+    let is_inspected =
+        |port| limits.for_port(port).next().is_some() || !rules.auth.for_port(port).is_empty();
+    for (service, port, target) in ports {
+        if routed.contains(&(service.clone(), port.port)) && !is_inspected(target) {
+            opaque.insert(target);
         }
-        for port in opaque.difference(&http) {
-            if !has_http_rules(&rules, *port) {
-                declare(*port, Protocol::Tcp);
-            }
+    }
+    for port in opaque.difference(&http) {
+        if !has_http_rules(&rules, *port) {
+            declare(*port, Protocol::Tcp);
         }
     }
     by_port
@@ -80,7 +71,7 @@ pub(crate) fn exported_ports(
     workload: &Name,
     labels: &BTreeMap<String, String>,
 ) -> BTreeSet<u16> {
-    if mesh.level() < PEERING_LEVEL || mesh.service_exports().is_empty() {
+    if mesh.service_exports().is_empty() {
         return BTreeSet::new();
     }
     let is_exported = |service: &Name| {

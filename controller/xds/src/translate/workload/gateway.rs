@@ -2,7 +2,6 @@
 
 use xds_api::gateway::service_account;
 
-use controller_model::kinds::gateway::GATEWAY_LEVEL;
 use controller_model::{Mesh, Name, in_namespace};
 
 /// Returns the SPIFFE ID of a Gateway's proxies.
@@ -13,9 +12,6 @@ pub fn gateway_identity(mesh: &Mesh, gateway: &Name) -> String {
 
 /// Returns the Gateway that a workload of `namespace` with this identity serves.
 pub fn served_gateway<'a>(mesh: &'a Mesh, namespace: &str, identity: &str) -> Option<&'a Name> {
-    if mesh.level() < GATEWAY_LEVEL {
-        return None;
-    }
     let mut gateways = in_namespace(mesh.gateways(), namespace).map(|(name, _)| name);
     gateways.find(|name| gateway_identity(mesh, name) == identity)
 }

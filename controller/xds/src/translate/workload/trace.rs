@@ -4,11 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::names::ServicePortRef;
 use controller_model::kinds::TracingSettings;
-use controller_model::kinds::mesh_settings::trace::TRACE_EXPORT_LEVEL;
 use controller_model::{Mesh, Name};
 
-/// The feature level from which clients are configured for tracing.
-const TRACING_LEVEL: u32 = 2;
 /// The resource attribute that all replicas of an application share.
 pub(crate) const SERVICE_NAME: &str = "service.name";
 /// The labels that name the application of a workload without an owner, in order of precedence.
@@ -29,8 +26,8 @@ pub(crate) struct WorkloadTracing {
     pub(crate) sampled_per_million: u32,
     /// The OpenTelemetry resource attributes.
     pub(crate) resource: BTreeMap<String, String>,
-    /// Whether only native proxies of the current release support these settings.
-    pub(crate) is_extended: bool,
+    /// Whether only native proxies support these settings.
+    pub(crate) is_native_only: bool,
     /// The path for OTLP/HTTP.
     pub(crate) http_path: Option<String>,
     /// The host of an external collector, with its port unless that is the scheme's.
@@ -49,7 +46,7 @@ impl WorkloadTracing {
             collector,
             sampled_per_million: settings.sampling.per_million(),
             resource: resource(mesh, workload),
-            is_extended: settings.extended_field().is_some(),
+            is_native_only: settings.native_only_field().is_some(),
             http_path: settings.http_path().map(str::to_owned),
             headers_id: secret.and_then(|entry| entry.object.spec.headers_id()),
         })
@@ -66,13 +63,7 @@ pub(crate) fn collector(mesh: &Mesh) -> Option<ServicePortRef> {
 }
 
 fn settings(mesh: &Mesh) -> Option<&TracingSettings> {
-    let settings = mesh.settings()?.object.spec.tracing.as_ref();
-    settings.filter(|it| {
-        mesh.level()
-            >= it
-                .extended_field()
-                .map_or(TRACING_LEVEL, |_| TRACE_EXPORT_LEVEL)
-    })
+    mesh.settings()?.object.spec.tracing.as_ref()
 }
 
 fn resource(mesh: &Mesh, workload: &Name) -> BTreeMap<String, String> {
@@ -117,7 +108,6 @@ mod tests {
     /// Applies `command`, and checks a workload's attributes, written as `key=value` in order.
     fn check_resource(command: Command, namespace: &str, expected: &[&str]) {
         let mut log = TestLog::new();
-        log.set_level(TRACING_LEVEL);
         log.run(command).into_result().unwrap();
         let found = resource(log.state.mesh(), &Name::new(namespace, "web-1"));
         let found = found.iter().map(|(key, value)| format!("{key}={value}"));
@@ -167,7 +157,6 @@ mod tests {
     fn sampling_is_converted_to_parts_per_million() {
         let check = |sampling: &str, expected: u32| {
             let mut log = TestLog::new();
-            log.set_level(TRACING_LEVEL);
             let spec = format!("{{tracing: {{{COLLECTOR}{sampling}}}}}");
             log.run(user_settings(&spec)).into_result().unwrap();
             let found = WorkloadTracing::new(log.state.mesh(), &Name::new("shop", "web-1"));
@@ -183,14 +172,11 @@ mod tests {
     }
 
     #[test]
-    fn tracing_needs_its_feature_level() {
-        let settings = || user_settings(&format!("{{tracing: {{{COLLECTOR}}}}}"));
+    fn collector_is_a_service_port() {
         let mut log = TestLog::new();
-        assert!(log.run(settings()).into_result().is_err());
-        log.set_level(TRACING_LEVEL);
-        log.run(settings()).into_result().unwrap();
-        let mesh = log.state.mesh();
-        assert_eq!(collector(mesh).unwrap().to_string(), "shop/otel:4317");
-        assert_eq!(collector(&mesh.at_level(TRACING_LEVEL - 1)), None);
+        let settings = user_settings(&format!("{{tracing: {{{COLLECTOR}}}}}"));
+        log.run(settings).into_result().unwrap();
+        let found = collector(log.state.mesh()).unwrap();
+        assert_eq!(found.to_string(), "shop/otel:4317");
     }
 }

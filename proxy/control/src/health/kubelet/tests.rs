@@ -121,6 +121,8 @@ fn location_is_resolved_as_in_a_browser() {
     };
     check("/x", Some("http://10.0.0.7:8080/x"));
     check("x?y#z", Some("http://10.0.0.7:8080/a/x?y"));
+    check("../x", Some("http://10.0.0.7:8080/x"));
+    check("/x?to=http://a", Some("http://10.0.0.7:8080/x?to=http://a"));
     check("?y", Some("http://10.0.0.7:8080/a/b?y"));
     check("https://10.0.0.7/x", Some("https://10.0.0.7:443/x"));
     check("//10.0.0.7:81/x", Some("http://10.0.0.7:81/x"));

@@ -77,11 +77,7 @@ fn header(headers: &HeaderMap, name: impl AsHeaderName) -> Option<Box<str>> {
     headers.get(name).map(header_text)
 }
 
-/// Decodes a header value as UTF-8, falling back to Latin-1.
+/// Decodes a header value as UTF-8. Invalid bytes become U+FFFD.
 pub(crate) fn header_text(value: &HeaderValue) -> Box<str> {
-    let bytes = value.as_bytes();
-    match std::str::from_utf8(bytes) {
-        Ok(text) => text.into(),
-        Err(_) => bytes.iter().copied().map(char::from).collect(),
-    }
+    String::from_utf8_lossy(value.as_bytes()).into()
 }

@@ -52,8 +52,6 @@ impl ServiceManager {
     /// Adds a descriptor to the store. systemd ignores duplicates, and removes a socket that has
     /// been shut down.
     pub fn store(&self, fd: BorrowedFd<'_>) -> io::Result<()> {
-        // Version 0.2.0 closes only the inherited descriptors of this name. After a rollback, it
-        // could never bind the address of a socket with another name.
         let message = format!("FDSTORE=1\nFDNAME={FD_NAME}");
         sd_notify(&self.notify_socket, &message, Some(fd))
     }

@@ -10,7 +10,6 @@ use crate::http::interim::Interim;
 use crate::http::large_heads::content_size;
 use crate::http::mesh::{self, FromHttp2};
 use crate::http::upgrade::Upgrade;
-use crate::tls::Revision;
 use crate::transport;
 use crate::transport::{DialError, Http2Pool, SendBodyError, ServerKind, Silence, StreamLease};
 use bytes::Bytes;
@@ -96,14 +95,13 @@ impl H2Exchange {
         let mut upgrade = parts.extensions.remove::<Upgrade>();
         // An upgrade is only an offer. Drop one that would make the request itself fail.
         let is_harmful = |upgrade: &mut Upgrade| match server {
-            ServerKind::Proxy(Revision::Current) => false,
-            ServerKind::Proxy(Revision::Original) => parts.method == Method::HEAD,
+            ServerKind::Proxy => false,
             ServerKind::Other => parts.method == Method::HEAD || upgrade.is_optional(),
         };
         if upgrade.take_if(is_harmful).is_some() {
             body = Body::empty();
         }
-        if server != ServerKind::Proxy(Revision::Current) {
+        if server == ServerKind::Other {
             body.strip_field_names();
         }
         if let Some(FromHttp2(pings)) = parts.extensions.get() {

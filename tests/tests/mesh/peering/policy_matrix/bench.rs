@@ -243,7 +243,7 @@ impl Bench {
         let address = self.west.mesh.servers["web"].sidecar.mesh;
         let tls = self
             .stranger
-            .connect(address, "80.maille", b"maille/1")
+            .connect(address, "80.maille", b"maille/1.1")
             .await?;
         let (send, connection) = h2::client::handshake(tls).await?;
         request.headers_mut().insert("maille-port", 80.into());

@@ -50,7 +50,7 @@ impl Scenario {
     fn migrate(&mut self, routes: &[Value]) {
         for policy in self.output(routes) {
             let applied = &mut self.policies.linkerd.applied;
-            applied.retain(|it| pod::name(it) != pod::name(&policy));
+            applied.retain(|it| it.qualified_name() != policy.qualified_name());
             applied.push(policy);
         }
     }

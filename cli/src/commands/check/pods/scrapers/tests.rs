@@ -1,14 +1,16 @@
 use serde_json::json;
 
 use super::*;
+use crate::commands::check::testing::typed;
 
 fn metadata(annotations: Value) -> Value {
     json!({"namespace": "shop", "labels": {"app": "api"}, "annotations": annotations})
 }
 
-fn service(annotations: Value) -> Value {
+fn service(annotations: Value) -> Service {
     let ports = json!([{"name": "stats", "port": 80, "targetPort": "metrics"}]);
-    json!({"metadata": metadata(annotations), "spec": {"selector": {"app": "api"}, "ports": ports}})
+    let spec = json!({"selector": {"app": "api"}, "ports": ports});
+    typed(&json!({"metadata": metadata(annotations), "spec": spec}))
 }
 
 fn monitor(namespaces: Value, list: &str, port: &str) -> Value {
@@ -19,11 +21,11 @@ fn monitor(namespaces: Value, list: &str, port: &str) -> Value {
     })
 }
 
-fn check(annotations: Value, sources: ScrapeSources, expected: &[u64]) {
+fn check(annotations: Value, sources: ScrapeSources, expected: &[u32]) {
     let ports = json!([{"containerPort": 8080}, {"name": "metrics", "containerPort": 9090}]);
     let pod =
         json!({"metadata": metadata(annotations), "spec": {"containers": [{"ports": ports}]}});
-    let found = Vec::from_iter(scraped_ports(&pod, &sources));
+    let found = Vec::from_iter(scraped_ports(&typed(&pod), &sources));
     assert_eq!(found, expected);
 }
 

@@ -3,8 +3,8 @@
 use cli_core::kubernetes::Kubernetes;
 use cli_core::printer::eprint;
 use cli_core::util::json::ValueExt;
+use controller_ingress::OtherRoute;
 use serde_json::{Value, json};
-use xds_api::ingress::OtherRoute;
 
 use super::name_of;
 

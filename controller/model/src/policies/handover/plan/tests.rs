@@ -27,7 +27,6 @@ fn switch() -> String {
 /// Returns a mesh with the Services and the workloads `web` and `next`.
 fn log_with(objects: &str) -> TestLog {
     let mut log = TestLog::new();
-    log.set_level(PROTECTION_LEVEL);
     for name in ["web", "next"] {
         let mut instance = instance(name, 1);
         instance.labels.insert("app".to_owned(), name.to_owned());
@@ -124,16 +123,15 @@ fn a_change_that_moves_no_traffic_or_edits_the_target_needs_none() {
             .mesh()
             .may_need_handover(&puts(&switch()))
     );
-    let older = log.state.mesh().at_level(PROTECTION_LEVEL - 1);
-    assert!(!older.may_need_handover(&puts(&switch())));
 }
 
 #[test]
-fn an_allow_policy_opens_a_closed_port_only_just_before_its_traffic() {
+fn a_stored_single_stage_opens_a_closed_port_only_just_before_its_traffic() {
     let allow = |fields: &str| policy(fields).replace("Deny", "Allow");
     let check = |other: String, expected: [&str; 2]| {
         let mut log = log_with(&(allow(TARGET) + &other.replace("name: p", "name: q")));
         let mut handover = plan_of(&log, &puts(&switch())).unwrap();
+        handover.set_stage(Stage::Single);
         log.run(Command::UpdateHandover(handover.clone()));
         let before = enforced(log.state.mesh());
         log.put(&switch()).into_result().unwrap();
@@ -274,10 +272,9 @@ fn two_changes_that_only_together_move_a_policy_are_reported() {
     assert_eq!(plan.unplanned_policies(log.state.mesh()).len(), 1);
 }
 
-/// Returns a mesh at the latest level in which `change` has been written within its handover.
+/// Returns a mesh in which `change` has been written within its handover.
 fn handed_over(objects: &str, change: &str) -> (TestLog, Handover) {
     let mut log = log_with(objects);
-    log.set_level(REVIEW_LEVEL);
     let mut handover = plan_of(&log, &puts(change)).unwrap();
     log.run(Command::UpdateHandover(handover.clone()));
     log.put(change).into_result().unwrap();
@@ -352,14 +349,6 @@ fn a_handover_ends_with_its_policy_and_no_stale_update_restores_it() {
             [8080].into()
         );
     }
-}
-
-#[test]
-fn a_plan_at_level_4_has_no_newer_field() {
-    let log = log_with(&policy(&format!("{TARGET}, routedBackends: Enforce")));
-    let handover = plan_of(&log, &puts(&route("r", "web", "next", 80))).unwrap();
-    assert_eq!((handover.stage, handover.services.len()), (0, 0));
-    assert!(handover.assignments.iter().all(|it| !it.is_extension));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use xds_api::jwt::MAX_TOKEN_BYTES;
 use super::token::{
     claim_equals, has_token, is_marked_invalid, token_cookies, token_headers, type_equals,
 };
-use super::{RbacClient, all_of, any_of, header_matches, is_present, not, other_spellings};
+use super::{all_of, any_of, header_matches, is_present, not, other_spellings};
 use crate::scope::Dialect;
 use crate::translate::authz::external::{AppliedAuthPolicy, CREDENTIAL_HEADERS};
 use crate::translate::authz::repeated_headers::{call, has_comma, request_headers};
@@ -20,13 +20,10 @@ use crate::translate::messages::regex_matcher;
 use controller_model::kinds::JwtPolicySpec;
 use controller_model::kinds::jwt_policy::JwtIssuer;
 
-/// The size limit of a token at feature level 2.
-const LEVEL_2_TOKEN_BYTES: usize = 8 * 1024;
-
 /// Builds the policies, each with its name.
 pub(in crate::translate::authz) fn policies(
     spec: &JwtPolicySpec,
-    client: RbacClient,
+    dialect: Dialect,
 ) -> Vec<(String, Policy)> {
     let mut policies = Vec::new();
     let mut deny = |name: &str, rules: Vec<Rule>| {
@@ -37,32 +34,30 @@ pub(in crate::translate::authz) fn policies(
     for item in &spec.claim_headers {
         // The JWT filter removes only the exact name, and only if the connection has the filter.
         let name = item.header.to_ascii_lowercase();
-        forged.push(all_of(vec![is_present(&name), not(has_token(client))]));
+        forged.push(all_of(vec![is_present(&name), not(has_token(dialect))]));
         forged.extend(other_spellings(&name).iter().map(|other| is_present(other)));
     }
     deny("jwt/forged-claims", forged);
-    if client.dialect != Dialect::Envoy {
+    if dialect != Dialect::Envoy {
         return policies;
     }
     let issuers = spec.issuers.iter();
-    let issuers = issuers.filter_map(|issuer| has_wrong_audience(issuer, client));
+    let issuers = issuers.filter_map(|issuer| has_wrong_audience(issuer, dialect));
     deny("jwt/audience", issuers.collect());
     let issuers = spec.issuers.iter();
-    let issuers = issuers.filter_map(|issuer| has_wrong_type(issuer, client));
+    let issuers = issuers.filter_map(|issuer| has_wrong_type(issuer, dialect));
     deny("jwt/type", issuers.collect());
-    if client.is_protected {
-        deny(
-            "jwt/invalid",
-            vec![all_of(vec![has_token(client), is_marked_invalid()])],
-        );
-    }
+    deny(
+        "jwt/invalid",
+        vec![all_of(vec![has_token(dialect), is_marked_invalid()])],
+    );
     let cookies = token_cookies(spec).into_iter();
-    let cookies = cookies.map(|name| all_of(vec![has_token(client), is_repeated_cookie(&name)]));
+    let cookies = cookies.map(|name| all_of(vec![has_token(dialect), is_repeated_cookie(&name)]));
     deny("jwt/repeated-cookie", cookies.collect());
     for (header, prefix) in token_headers(spec) {
         // The filter finds a token anywhere in the header, where the application may find another.
         let only_token = regex_matcher(format!("{}[0-9A-Za-z_.-]+", regex::escape(prefix)));
-        let mut has_more = vec![has_token(client), not(header_matches(&header, only_token))];
+        let mut has_more = vec![has_token(dialect), not(header_matches(&header, only_token))];
         let mut suffix = String::new();
         if !spec.token_sources.is_empty() {
             has_more.push(is_present(&header));
@@ -70,7 +65,7 @@ pub(in crate::translate::authz) fn policies(
         }
         let ambiguous = rbac_policy(all_of(has_more), vec![any_peer()]);
         policies.push((format!("jwt/ambiguous{suffix}"), ambiguous));
-        let oversized = oversized_or_repeated(&header, prefix, client);
+        let oversized = oversized_or_repeated(&header, prefix, dialect);
         policies.push((format!("jwt/oversized{suffix}"), oversized));
     }
     policies
@@ -97,23 +92,23 @@ pub(in crate::translate::authz) fn authorizer_headers(
 
 /// Matches the tokens of an issuer whose audience is wrong. The filter checks only `aud`, and
 /// ignores a URL's scheme and trailing slash in it.
-fn has_wrong_audience(issuer: &JwtIssuer, client: RbacClient) -> Option<Rule> {
-    let default = (client.is_protected && issuer.audience_claims.is_empty()).then_some("aud");
+fn has_wrong_audience(issuer: &JwtIssuer, dialect: Dialect) -> Option<Rule> {
+    let default = issuer.audience_claims.is_empty().then_some("aud");
     let claims = issuer.audience_claims.iter().map(String::as_str);
     let accepted = claims.chain(default).flat_map(|claim| {
         let audiences = issuer.audiences.iter();
-        audiences.flat_map(move |audience| claim_equals(claim, audience, client))
+        audiences.flat_map(move |audience| claim_equals(claim, audience, dialect))
     });
     let is_accepted = any_of(accepted.collect())?;
-    let [has_issuer, _] = claim_equals("iss", &issuer.issuer, client);
+    let [has_issuer, _] = claim_equals("iss", &issuer.issuer, dialect);
     Some(all_of(vec![has_issuer, not(is_accepted)]))
 }
 
 /// Matches the tokens of an issuer that have none of its `tokenTypes`.
-fn has_wrong_type(issuer: &JwtIssuer, client: RbacClient) -> Option<Rule> {
+fn has_wrong_type(issuer: &JwtIssuer, dialect: Dialect) -> Option<Rule> {
     let types = issuer.media_types();
     let is_accepted = any_of(types.iter().flat_map(|it| type_equals(it)).collect())?;
-    let [has_issuer, _] = claim_equals("iss", &issuer.issuer, client);
+    let [has_issuer, _] = claim_equals("iss", &issuer.issuer, dialect);
     Some(all_of(vec![has_issuer, not(is_accepted)]))
 }
 
@@ -128,13 +123,8 @@ fn is_repeated_cookie(name: &str) -> Rule {
 
 /// Builds the policy for a token that is too long, or that is one of several. Envoy has no size
 /// limit of its own.
-fn oversized_or_repeated(header: &str, prefix: &str, client: RbacClient) -> Policy {
-    let limit = if client.is_current_envoy {
-        MAX_TOKEN_BYTES
-    } else {
-        LEVEL_2_TOKEN_BYTES
-    };
-    let limit = i64::try_from(prefix.len() + limit).unwrap_or(i64::MAX);
+fn oversized_or_repeated(header: &str, prefix: &str, dialect: Dialect) -> Policy {
+    let limit = i64::try_from(prefix.len() + MAX_TOKEN_BYTES).unwrap_or(i64::MAX);
     let limit = expression(ExprKind::ConstExpr(Constant {
         constant_kind: Some(ConstantKind::Int64Value(limit)),
     }));
@@ -142,6 +132,6 @@ fn oversized_or_repeated(header: &str, prefix: &str, client: RbacClient) -> Poli
     let is_oversized = call("_>_", vec![call("size", vec![value]), limit]);
     Policy {
         condition: Some(call("_||_", vec![is_oversized, has_comma(header)])),
-        ..rbac_policy(has_token(client), vec![any_peer()])
+        ..rbac_policy(has_token(dialect), vec![any_peer()])
     }
 }

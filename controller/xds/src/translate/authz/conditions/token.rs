@@ -15,9 +15,7 @@ use xds_api::envoy::r#type::v3::DoubleRange;
 use xds_api::jwt::{ClaimPattern, SPACE_SEPARATED_CLAIMS, claim_paths};
 use xds_api::maille::v1::{AuthorizationConditions, JwtExemption};
 
-use super::{
-    Interpretations, RbacClient, all_of, any_of, header_matches, is_present, methods, not, paths,
-};
+use super::{Interpretations, all_of, any_of, header_matches, is_present, methods, not, paths};
 use crate::scope::Dialect;
 use crate::translate::messages::{exact_matcher, regex_matcher, string_matcher};
 use controller_model::kinds::JwtPolicySpec;
@@ -51,91 +49,83 @@ pub(crate) fn token_cookies(spec: &JwtPolicySpec) -> Vec<String> {
 pub(super) fn request_rules(
     conditions: &AuthorizationConditions,
     denies: bool,
-    client: RbacClient,
+    dialect: Dialect,
 ) -> Vec<Rule> {
     let mut all = Vec::new();
     for claim in &conditions.claims {
         if !denies {
             // Otherwise an excluded user could omit the token.
-            all.push(has_token(client));
+            all.push(has_token(dialect));
         }
-        all.extend(claim_is_in(&claim.name, &claim.values, denies, client));
-        all.extend(claim_is_in(&claim.name, &claim.not_values, !denies, client).map(not));
+        all.extend(claim_is_in(&claim.name, &claim.values, denies, dialect));
+        all.extend(claim_is_in(&claim.name, &claim.not_values, !denies, dialect).map(not));
     }
     if let Some(missing) = &conditions.missing_token {
-        all.push(not(has_token(client)));
+        all.push(not(has_token(dialect)));
         if !missing.cookie.is_empty() {
-            all.push(may_have_cookie(&missing.cookie, client));
+            all.push(may_have_cookie(&missing.cookie, dialect));
         }
-        let exempt = missing.exempt.iter().map(|it| is_exempt(it, client));
+        let exempt = missing.exempt.iter().map(|it| is_exempt(it, dialect));
         all.extend(any_of(exempt.collect()).map(not));
     }
     all
 }
 
 /// Matches as the native proxy does. gRPC's regular expressions lack `\C`, so any cookie counts.
-fn may_have_cookie(name: &str, client: RbacClient) -> Rule {
-    if client.dialect != Dialect::Envoy {
+fn may_have_cookie(name: &str, dialect: Dialect) -> Rule {
+    if dialect != Dialect::Envoy {
         return is_present("cookie");
     }
     let pattern = format!(r"(?i)(?:\C*[=;,\t ])?{}[\t ]*=\C*", regex::escape(name));
     header_matches("cookie", regex_matcher(pattern))
 }
 
-fn is_exempt(exemption: &JwtExemption, client: RbacClient) -> Rule {
+fn is_exempt(exemption: &JwtExemption, dialect: Dialect) -> Rule {
     let lists = [
         Some(Rule::Any(true)),
-        methods(&exemption.methods, Interpretations::All, client),
-        paths(&exemption.paths, Interpretations::All, client),
-        paths(&exemption.not_paths, Interpretations::Any, client).map(not),
+        methods(&exemption.methods, Interpretations::All, dialect),
+        paths(&exemption.paths, Interpretations::All, dialect),
+        paths(&exemption.not_paths, Interpretations::Any, dialect).map(not),
     ];
     all_of(lists.into_iter().flatten().collect())
 }
 
 /// Matches if the request has a verified token. Every such token has an issuer.
-pub(super) fn has_token(client: RbacClient) -> Rule {
-    claim_matches(&["iss"], ValuePattern::PresentMatch(true), client)
+pub(super) fn has_token(dialect: Dialect) -> Rule {
+    claim_matches(&["iss"], ValuePattern::PresentMatch(true), dialect)
 }
 
 /// Returns the rules, of which one matches if a top-level claim is `text` or contains it.
-pub(super) fn claim_equals(name: &str, text: &str, client: RbacClient) -> [Rule; 2] {
+pub(super) fn claim_equals(name: &str, text: &str, dialect: Dialect) -> [Rule; 2] {
     let patterns = itself_or_element(ValuePattern::StringMatch(exact_matcher(text)));
-    patterns.map(|pattern| claim_matches(&[name], pattern, client))
+    patterns.map(|pattern| claim_matches(&[name], pattern, dialect))
 }
 
 /// Matches if a claim, or one of its elements, is in `list`. Returns `None` for an empty list.
 /// `restricts` is whether a match counts against the request.
-fn claim_is_in(name: &str, list: &[String], restricts: bool, client: RbacClient) -> Option<Rule> {
+fn claim_is_in(name: &str, list: &[String], restricts: bool, dialect: Dialect) -> Option<Rule> {
     let parsed = list.iter().filter_map(|value| ClaimPattern::parse(value));
     let mut patterns: Vec<ValuePattern> = parsed
-        .flat_map(|it| value_patterns(it, restricts, client))
+        .flat_map(|it| value_patterns(it, restricts, dialect))
         .collect();
-    if client.is_protected
-        && restricts
-        && !patterns.is_empty()
-        && SPACE_SEPARATED_CLAIMS.contains(&name)
-    {
+    if restricts && !patterns.is_empty() && SPACE_SEPARATED_CLAIMS.contains(&name) {
         // Envoy splits only at spaces, so other white space could hide a scope.
         let hidden = regex_matcher(r"(?s).*[\t\n\f\r].*");
         patterns.extend(itself_or_element(ValuePattern::StringMatch(hidden)));
     }
     let mut paths = claim_paths(name);
-    if !client.is_current_envoy {
+    if dialect != Dialect::Envoy {
         paths.truncate(1);
     }
     let rules = paths.iter().flat_map(|path| {
         let patterns = patterns.iter().cloned();
-        patterns.map(|pattern| claim_matches(path, pattern, client))
+        patterns.map(|pattern| claim_matches(path, pattern, dialect))
     });
     any_of(rules.collect())
 }
 
 /// Returns a pattern for each type of claim that a rule's value can match.
-fn value_patterns(
-    value: ClaimPattern<'_>,
-    restricts: bool,
-    client: RbacClient,
-) -> Vec<ValuePattern> {
+fn value_patterns(value: ClaimPattern<'_>, restricts: bool, dialect: Dialect) -> Vec<ValuePattern> {
     let text = match value {
         ClaimPattern::Prefix("") => regex_matcher("(?s).*"),
         ClaimPattern::Prefix(prefix) => string_matcher(MatchPattern::Prefix(prefix.to_owned())),
@@ -158,7 +148,7 @@ fn value_patterns(
         }
         ClaimPattern::Prefix(_) | ClaimPattern::Suffix(_) => None,
     };
-    if number.is_some() && client.is_current_envoy {
+    if number.is_some() && dialect == Dialect::Envoy {
         let matcher = DoubleMatcher {
             match_pattern: number,
         };
@@ -177,8 +167,8 @@ fn itself_or_element(pattern: ValuePattern) -> [ValuePattern; 2] {
     [pattern, ValuePattern::ListMatch(Box::new(list))]
 }
 
-fn claim_matches(path: &[&str], value: ValuePattern, client: RbacClient) -> Rule {
-    if client.dialect != Dialect::Envoy {
+fn claim_matches(path: &[&str], value: ValuePattern, dialect: Dialect) -> Rule {
+    if dialect != Dialect::Envoy {
         return not(Rule::Any(true));
     }
     metadata_matches(METADATA_NAMESPACE, &[&[PAYLOAD_KEY], path].concat(), value)

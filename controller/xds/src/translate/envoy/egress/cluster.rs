@@ -26,6 +26,7 @@ use xds_api::google::protobuf::{UInt32Value, UInt64Value};
 use xds_api::runtime::pem;
 
 use crate::names::ServicePortRef;
+use crate::translate::TranslatedResource;
 use crate::translate::envoy::cluster::{base_cluster, circuit_breakers, downstream_protocol};
 use crate::translate::envoy::{OPAQUE_SUFFIX, opaque_cluster};
 use crate::translate::messages::{
@@ -33,7 +34,6 @@ use crate::translate::messages::{
 };
 use crate::translate::upstream::external::{OriginatedTls, originated_tls, port_ref};
 use crate::translate::upstream::policy::policy;
-use crate::translate::{STABLE_POLICIES_LEVEL, TranslatedResource};
 use controller_model::Mesh;
 use controller_model::kinds::backend_tls_policy::TrustedRoots;
 use controller_model::policies::egress::ExternalTarget;
@@ -62,14 +62,14 @@ pub(crate) fn translate(mesh: &Mesh, name: &Arc<str>) -> Option<TranslatedResour
     } else {
         host_cluster(mesh, name)?
     };
-    let is_rotated = **name != *HTTP_PASSTHROUGH && mesh.level() >= STABLE_POLICIES_LEVEL;
+    let is_rotated = **name != *HTTP_PASSTHROUGH;
     let options = HttpProtocolOptions {
         http_filters: Vec::new(),
         common_http_protocol_options: is_rotated.then(|| core::HttpProtocolOptions {
             max_connection_duration: Some(proto_duration(MAX_CONNECTION_AGE)),
             ..Default::default()
         }),
-        upstream_protocol_options: Some(downstream_protocol(mesh)),
+        upstream_protocol_options: Some(downstream_protocol()),
     };
     let cluster = Cluster {
         typed_extension_protocol_options: [(HttpProtocolOptions::full_name(), pack(&options))]
@@ -108,7 +108,7 @@ fn host_cluster(mesh: &Mesh, name: &str) -> Option<Cluster> {
         },
         connect_timeout: Some(duration(policy.connect_timeout)),
         circuit_breakers: Some(circuit_breakers(&policy)),
-        typed_dns_resolver_config: (mesh.level() >= STABLE_POLICIES_LEVEL).then(impatient_resolver),
+        typed_dns_resolver_config: Some(impatient_resolver()),
         dns_lookup_family: DnsLookupFamily::V4Preferred as i32,
         load_assignment: Some(ClusterLoadAssignment {
             cluster_name: name.to_owned(),

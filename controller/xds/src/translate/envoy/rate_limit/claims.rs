@@ -1,13 +1,9 @@
 //! The action that reads a limit's key from a verified token.
 
-use xds_api::envoy::config::route::v3::rate_limit::action::{ActionSpecifier, MetaData};
+use xds_api::envoy::config::route::v3::rate_limit::action::ActionSpecifier;
 use xds_api::envoy::extensions::rate_limit_descriptors::expr::v3::Descriptor;
 use xds_api::envoy::extensions::rate_limit_descriptors::expr::v3::descriptor::ExprSpecifier;
-use xds_api::envoy::r#type::metadata::v3::MetadataKey;
-use xds_api::envoy::r#type::metadata::v3::metadata_key::{PathSegment, path_segment::Segment};
-use xds_api::node::ENVOY_PARITY_LEVEL;
 
-use crate::translate::STABLE_POLICIES_LEVEL;
 use crate::translate::messages::{extension, pack};
 use controller_model::kinds::jwt_policy::is_nested_claim;
 
@@ -18,33 +14,19 @@ const JWT_PAYLOAD: &str = "payload";
 const MAX_INTEGER: &str = "9e18";
 
 /// Builds the action that sets the entry `key` to a claim, or to `fallback` if there is none.
-pub(super) fn action(claim: &str, key: &str, fallback: &str, level: u32) -> ActionSpecifier {
+pub(super) fn action(claim: &str, key: &str, fallback: &str) -> ActionSpecifier {
     let mut path = vec![JWT_PAYLOAD];
-    if level >= STABLE_POLICIES_LEVEL && is_nested_claim(claim) {
+    if is_nested_claim(claim) {
         path.extend(claim.split('.'));
     } else {
         path.push(claim);
     }
-    if level >= ENVOY_PARITY_LEVEL {
-        let descriptor = Descriptor {
-            descriptor_key: key.to_owned(),
-            expr_specifier: Some(ExprSpecifier::Text(expression(&path, fallback))),
-        };
-        let name = "envoy.rate_limit_descriptors.expr";
-        return ActionSpecifier::Extension(extension(name, pack(&descriptor)));
-    }
-    // This action reads only strings.
-    let segments = path.into_iter().map(|name| PathSegment {
-        segment: Some(Segment::Key(name.to_owned())),
-    });
-    ActionSpecifier::Metadata(MetaData {
+    let descriptor = Descriptor {
         descriptor_key: key.to_owned(),
-        metadata_key: Some(MetadataKey {
-            key: JWT_FILTER.to_owned(),
-            path: segments.collect(),
-        }),
-        default_value: fallback.to_owned(),
-    })
+        expr_specifier: Some(ExprSpecifier::Text(expression(&path, fallback))),
+    };
+    let name = "envoy.rate_limit_descriptors.expr";
+    ActionSpecifier::Extension(extension(name, pack(&descriptor)))
 }
 
 /// Builds the CEL expression for a claim. It must not fail for any token, because that would exempt

@@ -21,7 +21,6 @@ use xds_api::envoy::r#type::v3::TokenBucket;
 use xds_api::maille::v1::{self, rate_limit::Key};
 
 use super::{ADDRESS_HEADER, IDENTITY_HEADER, PATH_HEADER, claims, spellings};
-use crate::translate::STABLE_POLICIES_LEVEL;
 use crate::translate::messages::{
     boolean, exact_matcher, proto_duration, regex_matcher, string_matcher, uint32,
 };
@@ -33,19 +32,13 @@ const KEY: &str = "key";
 /// The value of a `match` entry, and the key of the requests that lack the attribute.
 const NO_VALUE: &str = "-";
 
-/// Adds some of a policy's limits. Feature level 2 knows neither other spellings of a request nor
-/// nested claims.
+/// Adds some of a policy's limits.
 pub(super) fn add_policy(
     config: &mut LocalRateLimit,
     policy: &v1::RateLimitPolicy,
     is_included: impl Fn(&v1::RateLimit) -> bool,
-    level: u32,
 ) {
-    let selectors = if level >= STABLE_POLICIES_LEVEL {
-        selectors(&spellings::widen(&policy.matches, level))
-    } else {
-        selectors(&policy.matches)
-    };
+    let selectors = selectors(&spellings::widen(&policy.matches));
     let match_count = selectors.first().map_or(0, Vec::len);
     let replicas = policy.replicas.as_ref();
     let replicas = replicas.map_or(1, |count| count.native.saturating_add(count.envoy).max(1));
@@ -64,7 +57,7 @@ pub(super) fn add_policy(
             token_bucket: Some(token_bucket(limit, replicas)),
         });
         for selector in &selectors {
-            for key in key_actions(limit, level) {
+            for key in key_actions(limit) {
                 let actions = std::iter::once(constant(LIMIT, &name));
                 let actions = actions.chain(selector.iter().cloned()).chain(key);
                 let actions = actions.map(|action| Action {
@@ -135,7 +128,7 @@ fn header_matchers(condition: &RouteMatch) -> Vec<HeaderMatcher> {
 }
 
 /// Returns mutually exclusive alternatives for the last action, one of which always applies.
-fn key_actions(limit: &v1::RateLimit, level: u32) -> Vec<Option<ActionSpecifier>> {
+fn key_actions(limit: &v1::RateLimit) -> Vec<Option<ActionSpecifier>> {
     let header = |name: &str| {
         Some(ActionSpecifier::RequestHeaders(RequestHeaders {
             header_name: name.to_owned(),
@@ -146,7 +139,7 @@ fn key_actions(limit: &v1::RateLimit, level: u32) -> Vec<Option<ActionSpecifier>
         Key::None => vec![None],
         Key::Identity => vec![header(IDENTITY_HEADER)],
         Key::Address => vec![header(ADDRESS_HEADER)],
-        Key::Claim => vec![Some(claims::action(&limit.name, KEY, NO_VALUE, level))],
+        Key::Claim => vec![Some(claims::action(&limit.name, KEY, NO_VALUE))],
         Key::Header => {
             let absent = header_matcher(&limit.name, HeaderMatchSpecifier::PresentMatch(false));
             vec![

@@ -7,7 +7,6 @@ use xds_api::envoy::config::route::v3::{HeaderMatcher, RouteMatch};
 use xds_api::envoy::r#type::matcher::v3::RegexMatcher;
 use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 use xds_api::maille::v1::RateLimitMatch;
-use xds_api::node::PROTECTION_LEVEL;
 
 use crate::translate::authz::conditions::METHOD_OVERRIDE;
 use crate::translate::authz::rbac::TRAVERSAL_PATTERN;
@@ -26,8 +25,7 @@ const MAX_INSTRUCTIONS: usize = 400;
 const MAX_VALUE_BYTES: usize = 64;
 
 /// Returns matches that also select the other spellings of the requests that `matches` select.
-pub(super) fn widen(matches: &[RateLimitMatch], level: u32) -> Vec<RateLimitMatch> {
-    let is_protected = level >= PROTECTION_LEVEL;
+pub(super) fn widen(matches: &[RateLimitMatch]) -> Vec<RateLimitMatch> {
     let limited = |condition: RouteMatch| RateLimitMatch {
         r#match: Some(condition),
         is_limited: true,
@@ -42,17 +40,12 @@ pub(super) fn widen(matches: &[RateLimitMatch], level: u32) -> Vec<RateLimitMatc
     }
     for item in matches {
         let Some(mut condition) = item.r#match.clone().filter(|_| item.is_limited) else {
-            widened.push(if is_protected {
-                without_override(item)
-            } else {
-                item.clone()
-            });
+            widened.push(without_override(item));
             continue;
         };
-        condition.path_specifier = condition.path_specifier.map(|path| {
-            let encoded = widen_encoded_path(&path).filter(|_| is_protected);
-            encoded.unwrap_or_else(|| widen_path(path))
-        });
+        condition.path_specifier = condition
+            .path_specifier
+            .map(|path| widen_encoded_path(&path).unwrap_or_else(|| widen_path(path)));
         if item.is_broad {
             condition.headers.iter_mut().for_each(widen_value);
         }

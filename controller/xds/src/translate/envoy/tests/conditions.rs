@@ -61,7 +61,6 @@ fn identifies(principal: &Principal, request: &Attributes<'_>) -> bool {
 
 fn mesh_with(spec: &str) -> TestLog {
     let mut log = without_policies();
-    log.set_level(2);
     log.put(&policy(spec)).into_result().unwrap();
     log
 }
@@ -72,7 +71,7 @@ fn check(rule: &str, cases: &[(&str, [bool; 2])]) {
     let actions = [("Allow", "http/allow"), ("Deny", "http/deny")];
     let filters = actions.map(|(action, variant)| {
         let log = mesh_with(&format!("{{action: {action}, rules: [{{{rule}}}]}}"));
-        let [enforced, _] = rules(&log, variant);
+        let [enforced, _] = policy_rules(&log, variant);
         enforced.unwrap()
     });
     for (line, expected) in cases {
@@ -166,7 +165,7 @@ fn a_value_that_grants_access_has_a_condition_against_repeated_headers() {
     let check = |action: &str, list: &str, expected: &[bool]| {
         let rule = format!("to: [{{headers: [{{name: a, {list}}}]}}]");
         let log = mesh_with(&format!("{{action: {action}, rules: [{{{rule}}}]}}"));
-        let [enforced, _] = rules(&log, &format!("http/{}", action.to_lowercase()));
+        let [enforced, _] = policy_rules(&log, &format!("http/{}", action.to_lowercase()));
         let policies = enforced.unwrap().policies.into_values();
         let found: Vec<bool> = policies.map(|item| item.condition.is_some()).collect();
         assert_eq!(found, expected, "{action} {list}");

@@ -62,7 +62,7 @@ fn alternative_path_encodings_do_not_bypass_rules() {
         let mut log = without_policies();
         let spec = format!("{{action: {action}, rules: [{{to: [{{paths: ['{path}']}}]}}]}}");
         log.run(puts(&policy(&spec))).into_result().unwrap();
-        let [denials, _] = rules(&log, "http/deny");
+        let [denials, _] = policy_rules(&log, "http/deny");
         let policies = denials.unwrap().policies.into_values();
         let mut permissions = policies.flat_map(|item| item.permissions);
         let is_denied = permissions.any(|item| permission_matches(&item, input));

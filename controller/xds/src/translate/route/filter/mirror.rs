@@ -4,7 +4,6 @@ use xds_api::envoy::config::core::v3::RuntimeFractionalPercent;
 use xds_api::envoy::config::route::v3::route_action::RequestMirrorPolicy;
 use xds_api::envoy::r#type::v3::FractionalPercent;
 use xds_api::envoy::r#type::v3::fractional_percent::DenominatorType;
-use xds_api::node::PROTECTION_LEVEL;
 
 use super::{RouteFilter, RuleRoutes};
 use crate::scope::Dialect;
@@ -24,7 +23,6 @@ fn apply(out: &mut RuleRoutes<'_>) {
     if !Feature::MirrorsWithBackendHeaders
         .support(actions.dialect)
         .is_sent()
-        && actions.mesh.level() >= PROTECTION_LEVEL
         && mirrors_backend_headers(&out.rule.filters, &out.rule.backend_refs)
     {
         return;

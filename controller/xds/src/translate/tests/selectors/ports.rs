@@ -2,7 +2,6 @@
 
 use controller_capabilities::BypassFinder;
 use controller_model::InstancePort;
-use controller_model::kinds::feature_levels::unsupported_field;
 use controller_model::policies::handover::{HandoverPlan, Stage};
 
 use super::*;
@@ -28,17 +27,15 @@ fn check_allowed(specs: &[&str], expected: [&str; 3]) {
     for (name, spec) in ["a", "b", "c"].into_iter().zip(specs) {
         apply(&mut log, AUTHZ, name, &format!("{spec}, rules: [{{}}]"));
     }
-    for level in [1, PROTECTION_LEVEL] {
-        let config = inbound(&log.state.mesh().at_level(level), "default");
-        let rules = [
-            &config.ports[0].rules,
-            &config.ports[1].rules,
-            &config.default_rules,
-        ];
-        let names = rules
-            .map(|it| String::from_iter(it.iter().map(|it| it.policy.replace("default/", ""))));
-        assert_eq!(names, expected, "{specs:?}");
-    }
+    let config = inbound(log.state.mesh(), "default");
+    let rules = [
+        &config.ports[0].rules,
+        &config.ports[1].rules,
+        &config.default_rules,
+    ];
+    let names =
+        rules.map(|it| String::from_iter(it.iter().map(|it| it.policy.replace("default/", ""))));
+    assert_eq!(names, expected, "{specs:?}");
 }
 
 #[test]
@@ -135,19 +132,16 @@ fn each_port_has_its_own_tokens_checks_and_limits() {
     bystander.labels.clear();
     bystander.ports[0].port = 5432;
     log.run(Command::Register(bystander)).into_result().unwrap();
-    for level in [3, PROTECTION_LEVEL] {
-        let mesh = log.state.mesh().at_level(level);
-        check(&mesh, "default", "a", &["a"]);
-        let config = inbound(&mesh, "default");
-        assert!(config.default_rules.is_empty() && config.default_auth_checks.is_empty());
-        assert_eq!(
-            [0, 1].map(|it: usize| config.ports[it].auth_checks.len()),
-            [0, 1]
-        );
-        let limit = &config.rate_limits[0];
-        assert!(limit.ports == [8080] && !limit.all_ports);
-        assert_eq!(limit.replicas.unwrap().native, 1);
-    }
+    check(log.state.mesh(), "default", "a", &["a"]);
+    let config = inbound(log.state.mesh(), "default");
+    assert!(config.default_rules.is_empty() && config.default_auth_checks.is_empty());
+    assert_eq!(
+        [0, 1].map(|it: usize| config.ports[it].auth_checks.len()),
+        [0, 1]
+    );
+    let limit = &config.rate_limits[0];
+    assert!(limit.ports == [8080] && !limit.all_ports);
+    assert_eq!(limit.replicas.unwrap().native, 1);
     let warning = apply_jwt(&mut log, "c", "ports: [8080]", "c");
     assert!(warning.contains("default/a displaces JWTPolicy default/c"));
 }
@@ -224,10 +218,8 @@ fn required_mtls_equals_the_central_mode_and_beats_its_exceptions() {
             "p",
             &format!("action: RequireMTLS{scope}"),
         );
-        for level in [1, PROTECTION_LEVEL] {
-            let config = |log: &TestLog| inbound(&log.state.mesh().at_level(level), "default");
-            assert_eq!(config(&central), config(&owned), "{scope}");
-        }
+        let config = |log: &TestLog| inbound(log.state.mesh(), "default");
+        assert_eq!(config(&central), config(&owned), "{scope}");
         assert_eq!(
             owned
                 .state
@@ -239,21 +231,19 @@ fn required_mtls_equals_the_central_mode_and_beats_its_exceptions() {
 }
 
 #[test]
-fn an_older_proxy_requires_an_optional_cookie() {
+fn an_optional_token_has_a_rule_for_each_source() {
     let mut log = web_mesh();
     let spec =
         format!("{SERVICE}, optional: true, tokenSources: [{{header: x-id}}, {{cookie: id}}]");
     apply_jwt(&mut log, "p", &spec, "a");
-    for (level, cookie) in [(3, ""), (PROTECTION_LEVEL, "id")] {
-        let config = inbound(&log.state.mesh().at_level(level), "default");
-        let conditions = |index: usize| config.ports[0].rules[index].conditions.clone().unwrap();
-        assert_eq!(conditions(0).headers[0].name, "x-id");
-        assert_eq!(conditions(1).missing_token.unwrap().cookie, cookie);
-    }
+    let config = inbound(log.state.mesh(), "default");
+    let conditions = |index: usize| config.ports[0].rules[index].conditions.clone().unwrap();
+    assert_eq!(conditions(0).headers[0].name, "x-id");
+    assert_eq!(conditions(1).missing_token.unwrap().cookie, "id");
 }
 
 #[test]
-fn the_fields_are_validated_and_need_level_4() {
+fn the_fields_are_validated() {
     let read = |kind: Kind, spec: &str| {
         controller_model::manifest::read([("test.yaml", manifest(kind, "p", spec).as_str())])
     };
@@ -275,26 +265,5 @@ fn the_fields_are_validated_and_need_level_4() {
         expression("operator: Exists, values: [b]").as_str(),
     ] {
         assert!(!read(AUTHZ, spec).problems.is_empty(), "{spec}");
-    }
-    let jwt = |spec: &str| format!("{spec}, {}", issuers("a"));
-    for (kind, spec) in [
-        (AUTHZ, "ports: [80]"),
-        (AUTHZ, "fallback: true"),
-        (AUTHZ, "action: RequireMTLS"),
-        (AUTHZ, expression("operator: Exists").as_str()),
-        (Kind::JwtPolicy, jwt("ports: [80]").as_str()),
-        (
-            Kind::JwtPolicy,
-            jwt("optional: true, targetRef: {name: a}").as_str(),
-        ),
-        (Kind::RateLimitPolicy, "ports: [80], total: {requests: 1}"),
-        (
-            Kind::ExternalAuthPolicy,
-            "ports: [80], backendRef: {name: a, port: 80}",
-        ),
-    ] {
-        let json = read(kind, spec).objects[0].object.to_json();
-        let level = unsupported_field(kind, &json, 3).map(|it| it.1);
-        assert_eq!(level, Some(PROTECTION_LEVEL), "{spec}");
     }
 }

@@ -15,6 +15,7 @@ const FORGED: &str = "spiffe://mesh.test/ns/shop/sa/intruder";
 async fn renew(channel: &Channel) -> anyhow::Result<()> {
     let csr = identity::csr_with_sans(FORGED, "intruder")?.into();
     let request = api::CertifyRequest {
+        level: xds_api::node::LEVEL,
         csr,
         ..Default::default()
     };

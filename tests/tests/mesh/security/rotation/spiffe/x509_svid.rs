@@ -47,7 +47,7 @@ async fn every_issued_certificate_has_the_profile_of_an_svid() -> anyhow::Result
     let client = maille_tests::identity::obtain(&cluster, NAMESPACE, "client").await?;
     let controller = cluster.controllers[0].address("xds");
     for (server, alpn, id) in [
-        (web.sidecar.mesh, "maille/1", ID),
+        (web.sidecar.mesh, "maille/1.1", ID),
         (controller, "h2", CONTROLLER_ID),
     ] {
         let tls = client.connect(server, "80.maille", alpn.as_bytes()).await?;
@@ -120,7 +120,7 @@ async fn a_peer_needs_a_leaf_with_one_workload_id() -> anyhow::Result<()> {
         std::fs::write(file("client"), stored.to_string())?;
         let client = TestIdentity::load(&file("client"))?;
         ensure!(
-            accepts(sidecar.mesh, b"maille/1", &client).await? == is_valid,
+            accepts(sidecar.mesh, b"maille/1.1", &client).await? == is_valid,
             "{case}"
         );
         // A controller admits anonymous connections, and so checks the ID in each RPC.
