@@ -20,7 +20,7 @@ pub const GRPC_AGENTS: &str = "gRPC";
 
 /// The highest feature level that this version supports. A native client reports it, and receives
 /// no configuration that needs a higher one.
-pub const LEVEL: u32 = 5;
+pub const LEVEL: u32 = 6;
 
 /// The feature level of the previous release. This version serves no mesh and no proxy below it,
 /// so only the replay of old logs and the decoders of stored data know of lower levels.
