@@ -15,10 +15,7 @@ use maille_tests::wait;
 use serde_json::{Value, json};
 use xds_api::type_url::TypeUrl;
 
-use crate::{
-    RAISES_LEVEL, RELEASE, check_rollback_is_refused, finalize, released_cluster, replace,
-    replace_all,
-};
+use crate::{RELEASE, check_rollback_is_refused, finalize, released_cluster, replace, replace_all};
 
 /// For a push and its acknowledgement.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -102,8 +99,7 @@ async fn upgrading_the_controllers_sends_no_configuration() -> anyhow::Result<()
     // `maille proxies` names the clients that read only an earlier level than the mesh has.
     for stream in wait_for_clients(&cluster, clients).await? {
         if stream["node"] == fleet.node(0) {
-            let is_older = stream["olderLevel"] == RELEASE.level;
-            ensure!(is_older == RAISES_LEVEL, "{stream}");
+            ensure!(stream["olderLevel"] == RELEASE.level, "{stream}");
         }
     }
     for app in &mut apps {
@@ -118,10 +114,7 @@ async fn upgrading_the_controllers_sends_no_configuration() -> anyhow::Result<()
         )
         .await?;
     }
-    if RAISES_LEVEL {
-        check_rollback_is_refused(&mut cluster).await?;
-    }
-    Ok(())
+    check_rollback_is_refused(&mut cluster).await
 }
 
 /// A route that carries a version number.

@@ -13,9 +13,7 @@ use maille_tests::wait;
 use serde_json::{Value, json};
 use xds_api::node::{HOLD_LABEL, LEVEL};
 
-use crate::{
-    RAISES_LEVEL, RELEASE, finalize, released_cluster, replace, replace_all, wait_for_level,
-};
+use crate::{RELEASE, finalize, released_cluster, replace, replace_all, wait_for_level};
 
 const DAY_SECONDS: i64 = 24 * 3600;
 /// The file of a data directory that has the start of the rollback window.
@@ -106,21 +104,9 @@ async fn advance_days(cluster: &mut Cluster, days: i64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks an upgrade without a new feature level, which has no rollback window to end.
-async fn check_nothing_is_pending(cluster: &mut Cluster) -> anyhow::Result<()> {
-    replace_all(cluster, Binaries::get()).await?;
-    wait_for_phase(cluster, "finalized").await?;
-    let output = cluster.cli(FINALIZE).await?;
-    ensure!(output.stdout.contains("nothing to"), "{output:?}");
-    Ok(())
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn the_command_needs_every_controller_to_be_upgraded_and_running() -> anyhow::Result<()> {
     let mut cluster = released_cluster(RELEASE).await?;
-    if !RAISES_LEVEL {
-        return check_nothing_is_pending(&mut cluster).await;
-    }
     replace(&mut cluster, 1, Binaries::get()).await?;
     replace(&mut cluster, 2, Binaries::get()).await?;
     let last = cluster.controllers[0].name.clone();
@@ -163,9 +149,6 @@ async fn the_command_needs_every_controller_to_be_upgraded_and_running() -> anyh
 #[tokio::test(flavor = "multi_thread")]
 async fn only_an_accepted_write_of_a_newer_object_finalizes() -> anyhow::Result<()> {
     let mut cluster = released_cluster(RELEASE).await?;
-    if !RAISES_LEVEL {
-        return check_nothing_is_pending(&mut cluster).await;
-    }
     cluster
         .apply(&service("app", "app", "http").to_string())
         .await?;
@@ -206,9 +189,6 @@ async fn only_an_accepted_write_of_a_newer_object_finalizes() -> anyhow::Result<
 #[tokio::test(flavor = "multi_thread")]
 async fn seven_days_finalize_unless_the_level_is_held_or_rolled_back() -> anyhow::Result<()> {
     let mut cluster = released_cluster(RELEASE).await?;
-    if !RAISES_LEVEL {
-        return check_nothing_is_pending(&mut cluster).await;
-    }
     let hold = settings(&json!({HOLD_LABEL: "true"}));
     // The older version stores the label.
     cluster.apply(&hold).await?;
@@ -251,9 +231,6 @@ fn a_kubernetes_resource_finalizes_unless_the_level_is_held() -> anyhow::Result<
         cluster.ready().await?;
         let hold = settings(&json!({HOLD_LABEL: "true"}));
         kubernetes.apply(&hold).await?;
-        if !RAISES_LEVEL {
-            return check_nothing_is_pending(&mut cluster).await;
-        }
         replace_all(&mut cluster, Binaries::get()).await?;
         wait_for_phase(&cluster, "held").await?;
 

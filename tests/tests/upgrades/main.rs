@@ -23,9 +23,6 @@ use xds_api::node::LEVEL;
 
 /// The release that the tests upgrade from.
 const RELEASE: Release = Release::LAST;
-/// Whether this version has a feature level of its own. Until then, an upgrade needs no
-/// finalization, and can always be rolled back.
-const RAISES_LEVEL: bool = LEVEL > RELEASE.level;
 /// For every controller to apply a new level.
 const RAISE_TIMEOUT: Duration = Duration::from_secs(30);
 /// For a controller to find that it cannot read its log.

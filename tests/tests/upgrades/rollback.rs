@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use xds_api::node::LEVEL;
 
-use crate::{RAISES_LEVEL, RELEASE, stored_objects};
+use crate::{RELEASE, stored_objects};
 
 /// Requests a second.
 const RATE: u32 = 200;
@@ -83,9 +83,7 @@ async fn rehearse(
         .await?;
     run.installation.maille(new, "upgrade finalize").await?;
     run.check_phase("finalized", new, LEVEL).await?;
-    if RAISES_LEVEL {
-        run.installation.check_rollback_is_refused().await?;
-    }
+    run.installation.check_rollback_is_refused().await?;
     run.load.continue_for(ROUND).await?;
 
     let (counts, rate) = run.load.finish().await?;

@@ -7,7 +7,6 @@ use anyhow::ensure;
 use maille_tests::binaries::{Binaries, repository};
 use maille_tests::process;
 use serde::Deserialize;
-use xds_api::node::{LEVEL, OLDEST_SERVED_LEVEL};
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -41,8 +40,6 @@ async fn every_check_has_a_test_that_makes_it_fail() -> anyhow::Result<()> {
     ensure!(!checks.is_empty(), "{listed:?}");
     let suite = |name: &str| code(&repository("tests/tests").join(name));
     let (on_hosts, on_kubernetes) = (suite("mesh")? + &suite("upgrades")?, suite("kubernetes")?);
-    // Until this version has a feature level of its own, no change waits for finalization.
-    checks.retain(|check| check.name != "finalization" || LEVEL > OLDEST_SERVED_LEVEL);
     checks.retain(|check| {
         // Two checks are named `clocks`; their scopes tell them apart.
         let tests = if check.scope == "mesh" {

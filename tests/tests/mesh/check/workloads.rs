@@ -8,7 +8,7 @@ use maille_tests::fleet::Fleet;
 use maille_tests::mesh::{Mesh, NAMESPACE, object, service};
 use maille_tests::sidecar::SidecarKind;
 use serde_json::{Value, json};
-use xds_api::node::{LEVEL, OLDEST_SERVED_LEVEL};
+use xds_api::node::OLDEST_SERVED_LEVEL;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unhealthy_services_and_outdated_or_absent_proxies_are_reported() -> anyhow::Result<()> {
@@ -36,13 +36,9 @@ async fn unhealthy_services_and_outdated_or_absent_proxies_are_reported() -> any
     check.fails("proxies-admitted", &words).await?;
 
     let _fleet = start_at(OLDEST_SERVED_LEVEL).await?;
-    if LEVEL > OLDEST_SERVED_LEVEL {
-        let level = format!("at feature level {OLDEST_SERVED_LEVEL}");
-        let words = ["shop/fleet-0", &level];
-        check.warns("proxies-read", &words).await?;
-    } else {
-        check.passes("proxies-read").await?;
-    }
+    let level = format!("at feature level {OLDEST_SERVED_LEVEL}");
+    let words = ["shop/fleet-0", &level];
+    check.warns("proxies-read", &words).await?;
 
     // The application exits, and its sidecar's health check fails.
     let mut server = mesh
