@@ -185,7 +185,7 @@
         - mesh::peering::trust_domain::envoy_follows_a_change
         - mesh::peering::faults::apply_warns_that_envoy_and_an_unexported_backend_cannot_fail_over
         - mesh::policies::envoy_parity
-        - mesh::routing::services::an_envoy_prefers_near_endpoints_too
+        - mesh::routing::locality::an_envoy_prefers_its_zone_only_if_the_service_asks
         - mesh::routing::services::an_envoy_uses_only_healthy_endpoints_however_few_they_are
         - mesh::traffic::egress::envoy_reaches_only_listed_hosts
         - mesh::traffic::egress::envoy_serves_the_mesh_while_its_name_server_is_silent

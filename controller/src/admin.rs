@@ -11,6 +11,7 @@ mod client_status;
 mod cluster;
 mod backends;
 mod usage;
+mod finalization;
 mod enforcement;
 mod health;
 mod listen;

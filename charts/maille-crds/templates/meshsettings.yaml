@@ -102,7 +102,7 @@ spec:
                 description: "Default traffic settings, used unless a TrafficPolicy overrides them. Default: see TrafficPolicy."
                 properties:
                   balancer:
-                    description: "The load balancing algorithm. Default: `peakEwma`."
+                    description: "The load balancing algorithm. Default: `roundRobin`."
                     properties:
                       hashHeader:
                         description: "The request header to hash, for `ringHash` and `maglev`. Default: the client's address."
@@ -114,7 +114,7 @@ spec:
                         pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
                         type: string
                       type:
-                        description: "The algorithm. `peakEwma` and `leastRequest` pick the better of two random endpoints. `ringHash` and `maglev` use consistent hashing to keep a client on one endpoint. Default: `peakEwma`."
+                        description: "The algorithm. `roundRobin` picks each endpoint in turn. `peakEwma` picks the better of two random endpoints by latency and load, and `leastRequest` by load. `ringHash` and `maglev` use consistent hashing to keep a client on one endpoint. Default: `roundRobin`."
                         enum:
                         - peakEwma
                         - leastRequest

@@ -61,7 +61,7 @@ spec:
                   type: string
                 type: array
               locality:
-                description: "The locality of the workload. Clients prefer nearby endpoints. Default: none."
+                description: "The locality of the workload, for locality-aware load balancing. Default: none."
                 type: string
               ports:
                 description: "The ports that the workload listens on. Default: any."

@@ -141,7 +141,7 @@ pub(super) fn kind(object: &AnyObject, kind: Kind) -> Option<String> {
 pub(super) fn client_ip_hash(object: &AnyObject) -> Option<String> {
     let AnyObject::Service(service) = object else {
         return balancer(object, |balancer| {
-            balancer.algorithm.uses_hash() && balancer.hash_header.is_none()
+            balancer.uses_hash() && balancer.hash_header.is_none()
         });
     };
     let is_set = service.spec.session_affinity != SessionAffinity::None;

@@ -427,9 +427,9 @@ features! {
         detect: |object| detect::kind(object, Kind::BackendTlsPolicy),
     }
     RoundRobin {
-        label: "load balancing: `roundRobin`",
-        envoy: Full,
-        grpc: Full,
+        label: "load balancing: `roundRobin`, the default",
+        envoy: Partial("a failing endpoint keeps its share, unless `ejection` is set"),
+        grpc: Partial("a failing endpoint keeps its share, unless `ejection` is set"),
     }
     RingHash {
         label: "load balancing: `ringHash` by a header",
@@ -448,7 +448,7 @@ features! {
         grpc: Ignored("proxyless gRPC uses `roundRobin` and `ringHash`, respectively"),
         detect: |object| {
             detect::balancer(object, |balancer| {
-                matches!(balancer.algorithm, Algorithm::LeastRequest | Algorithm::Maglev)
+                matches!(balancer.algorithm, Some(Algorithm::LeastRequest | Algorithm::Maglev))
             })
         },
     }
@@ -457,7 +457,7 @@ features! {
         envoy: Ignored("Envoy uses `roundRobin` instead"),
         grpc: Ignored("proxyless gRPC uses `roundRobin` instead"),
         detect: |object| {
-            detect::balancer(object, |balancer| balancer.algorithm == Algorithm::PeakEwma)
+            detect::balancer(object, |balancer| balancer.algorithm == Some(Algorithm::PeakEwma))
         },
     }
     SlowStart {

@@ -128,6 +128,7 @@ fn grpc_differences_are_reported_only_if_the_mesh_has_grpc_apps() {
         &["spec.balancer.type"],
     );
     check(&log, "balancer: {type: peakEwma}", &["spec.balancer.type"]);
+    check(&log, "balancer: {}", &[]);
 }
 
 #[test]

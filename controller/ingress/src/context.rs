@@ -105,6 +105,11 @@ pub trait Environment {
     fn is_granted(&self, _reference: Reference<'_>) -> Option<bool> {
         None
     }
+
+    /// Returns whether the mesh's feature level still has `peakEwma` as the default balancer.
+    fn defaults_to_peak_ewma(&self) -> bool {
+        false
+    }
 }
 
 /// The port of each generated `ExternalService`. No application dials it, so the namespace's

@@ -11,6 +11,10 @@ use super::kinds::fields::metadata::Metadata;
 use super::{Command, Kind, State};
 pub use unserved::UnservedMesh;
 
+/// The feature level from which the default balancer is `roundRobin`, and clients prefer their zone
+/// only for a Service or an import with a `trafficDistribution`.
+pub const BALANCING_LEVEL: u32 = 6;
+
 /// The warning for an object that finalizes the upgrade.
 pub const FINALIZATION_WARNING: &str = "needs a higher feature level, so writing it finalizes the upgrade; the controllers then cannot be rolled back";
 

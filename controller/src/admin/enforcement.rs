@@ -9,7 +9,7 @@ use xds_api::node::ENFORCEMENT_HEADER;
 use xds_api::port_set::PortSet;
 
 use super::usage::RecentCalls;
-use super::{Principal, view};
+use super::{Principal, finalization, view};
 use controller_capabilities::{LimitedProxies, can_have_gaps, may_have_gaps, unaccepted_bundle};
 use controller_core::identity::now;
 use controller_k8s::ExcludedNamespaces;
@@ -71,8 +71,7 @@ pub(super) fn list(
         gaps,
         faults,
         bypasses: Some(bypasses),
-        // No finalization from a served feature level changes the meaning of an object.
-        finalization: Some(api::FinalizationChanges::default()),
+        finalization: Some(finalization::list(mesh, is_visible)),
         open_hosts: Some(open_hosts(mesh, is_visible)),
         silent_controllers: streams.silent_controllers,
     }

@@ -385,7 +385,8 @@ fn traffic_policy_view(
     let key = ObjectKey::new(Kind::TrafficPolicy, name.clone());
     let problem = references::check(mesh, mesh, &[key]).into_iter().next();
     let balancer = spec.balancer.as_ref();
-    let balancer = balancer.map(|balancer| format!("{:?}", balancer.algorithm));
+    let default = controller_xds::default_algorithm(mesh);
+    let balancer = balancer.map(|balancer| format!("{:?}", balancer.algorithm.unwrap_or(default)));
     let retries = spec.retries.as_ref();
     let retries = retries.map(|retries| retries.attempts.to_string());
     let timeout = spec.timeout.map(|timeout| timeout.to_string());

@@ -240,7 +240,8 @@ impl ResourceCache {
         }
         let port = ServicePortRef::parse(name).filter(|_| kind == TypeUrl::Endpoints);
         let localized = port.and_then(|port| {
-            let locality = relevant_location(scope.dialect, mesh, &port, client.locality);
+            let mesh = scope.mesh_at_level(&published.mesh);
+            let locality = relevant_location(scope.dialect, &mesh, &port, client.locality);
             (!locality.is_empty()).then_some((locality, port))
         });
         match localized {

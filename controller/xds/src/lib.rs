@@ -32,6 +32,8 @@ pub use lookup::{client_location, located_endpoints, native_resource};
 pub use server::{DiscoveryService, NodeFilter, ReportServer, ResourceHashes, XdsServer};
 pub use shares::ShareService;
 pub use traffic::TrafficReportService;
+pub use translate::default_algorithm;
+pub use translate::finalization::{balancer_changes, locality_changes};
 pub use translate::native::{DEFAULT_TTL_SECONDS, egress_policy};
 pub use translate::protection;
 pub use translate::{CONNECT_TIMEOUT, gateway_identity, mtls_at, retain_eligible, revoked_peers};

@@ -2,6 +2,7 @@
 //!
 //! `native`, `envoy` and `grpc` are the dialects. They share `route` (routes and their filters),
 //! `authz` (authorization and trust), `upstream` (clusters and endpoints) and `workload`.
+//! `finalization` compares the translations of two feature levels.
 
 mod messages;
 mod upstream;
@@ -15,6 +16,8 @@ mod gateway_policy;
 pub(crate) mod envoy;
 pub(crate) mod grpc;
 pub(crate) mod native;
+
+pub(crate) mod finalization;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,7 +35,7 @@ pub(super) use route::filter::envoy_filters_in_use;
 pub use route::server_side::ranked_matches;
 pub(crate) use upstream::locality::{is_node_local, relevant_location, workload_location};
 pub(super) use upstream::pods::PodTarget;
-pub use upstream::policy::CONNECT_TIMEOUT;
+pub use upstream::policy::{CONNECT_TIMEOUT, default_algorithm};
 pub use upstream::readiness::retain_eligible;
 pub use workload::gateway::gateway_identity;
 pub use workload::gateway::served_gateway;

@@ -139,12 +139,14 @@ async fn an_app_prefers_endpoints_in_its_locality(library: GrpcLibrary) -> anyho
         servers.push(GrpcServer::start(&cluster, plan, GrpcLibrary::C).await?);
     }
     let spread = grpc_apps::service("spread", ("group", "spread"));
+    let mut zonal: serde_json::Value = serde_json::from_str(&spread)?;
+    zonal["spec"]["trafficDistribution"] = json!("PreferSameZone");
     let located = |name: &str, locality: &str| {
         let spec = json!({"serviceAccount": name, "locality": locality});
         object("Workload", name, &spec)
     };
     let objects = [
-        spread,
+        zonal.to_string(),
         located("caller", "eu/a"),
         located("one", "eu/a"),
         located("two", "eu/b"),
@@ -154,6 +156,9 @@ async fn an_app_prefers_endpoints_in_its_locality(library: GrpcLibrary) -> anyho
     let all_from =
         |name: &'static str| move |counts: &Tally| counts.ok == 20 && counts.share(name) == 1.0;
     call_until(&call, "succeeds in its zone", all_from("one")).await?;
+    cluster.apply(&spread).await?;
+    let from_both = |counts: &Tally| counts.share("one") > 0.0 && counts.share("two") > 0.0;
+    call_until(&call, "succeeds in both zones", from_both).await?;
     cluster.apply(&located("one", "us/a")).await?;
     call_until(&call, "succeeds in its region", all_from("two")).await?;
     cluster.apply(&located("caller", "us/b")).await?;

@@ -18,6 +18,7 @@ pub(crate) mod services;
 pub(crate) mod sessions;
 mod failing_replicas;
 mod from_linkerd;
+mod locality;
 mod scale_up;
 pub(crate) mod timeouts;
 pub(crate) mod weights;

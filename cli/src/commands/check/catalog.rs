@@ -381,11 +381,11 @@ checks! {
                 MeshSettings. See docs/guides/upgrade.md."
         Finalization "finalization"
             verifies: "the controller reports no change that waits for finalization"
-            cause: "The controller lists objects whose traffic or meaning the finalization will \
-                change. No feature level of this release causes such a change, so its \
-                controllers examine no objects and list none."
-            remedy: "Review each change, and edit the object as the finding says before you \
-                finalize, which cannot be undone. See docs/guides/upgrade.md."
+            cause: "Feature level 6 changes how the traffic of the listed objects is balanced. The \
+                default balancer becomes `roundRobin`, and clients prefer their zone only for a \
+                Service with a `trafficDistribution`."
+            remedy: "To keep the present behaviour, edit the objects as the finding says. \
+                Otherwise, finalize the upgrade. See docs/guides/upgrade.md."
         RootsValid "roots-valid"
             verifies: "the root CA is valid for at least 30 more days"
             cause: "The active root expires within 30 days, a compromised root is still trusted, \

@@ -1,5 +1,8 @@
 //! `maille upgrade finalize`, and the state of an upgrade that `version` and `check` show.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use cli_core::cluster::{Client, Cluster};
 use cli_core::failure::{Failure, Outcome};
 use cli_core::printer::{Printer, eprint, format_time};
@@ -9,6 +12,8 @@ use xds_api::node::{HOLD_LABEL, LEVEL, OLDEST_SERVED_LEVEL, oldest_served_releas
 
 const CONTEXT: &str = "cannot finalize the upgrade";
 const GUIDE: &str = "see \"Older meshes and proxies\" in docs/guides/upgrade.md";
+/// The wait for the list of changes, which is only advice and must not block the finalization.
+const CHANGES_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -18,6 +23,8 @@ struct FinalizeOutput {
 }
 
 pub(in crate::commands) async fn run(cluster: &Cluster, printer: Printer) -> Outcome {
+    // A finalized mesh lists no changes.
+    let changes = pending_changes(cluster).await.unwrap_or_default();
     let call = async |mut client: Client| {
         client
             .finalize_upgrade(api::FinalizeUpgradeRequest {})
@@ -44,6 +51,11 @@ pub(in crate::commands) async fn run(cluster: &Cluster, printer: Printer) -> Out
             "warning: some objects change their meaning above feature level {previous_level}; {GUIDE}"
         ));
     }
+    if previous_level < level && level == LEVEL {
+        for change in describe_changes(&changes) {
+            eprint(&format!("note: {change}"));
+        }
+    }
     let output = FinalizeOutput {
         previous_level,
         feature_level,
@@ -57,6 +69,31 @@ pub(in crate::commands) async fn run(cluster: &Cluster, printer: Printer) -> Out
             format!("nothing to finalize: the mesh is at feature level {previous_level}\n")
         }
     })
+}
+
+async fn pending_changes(cluster: &Cluster) -> Option<api::FinalizationChanges> {
+    let call = async |mut client: Client| {
+        client
+            .enforcement_gaps(api::EnforcementGapsRequest {})
+            .await
+    };
+    let response = tokio::time::timeout(CHANGES_TIMEOUT, cluster.call(call)).await;
+    response.ok()?.ok()?.into_inner().finalization
+}
+
+/// Returns one line for each change of a finalization, with its objects.
+pub(in crate::commands) fn describe_changes(found: &api::FinalizationChanges) -> Vec<String> {
+    let mut objects = BTreeMap::<&str, Vec<&str>>::new();
+    for change in &found.changes {
+        let listed = objects.entry(&change.message).or_default();
+        listed.push(&change.object);
+    }
+    let describe = |(text, names): (&str, Vec<&str>)| format!("{}: {text}", names.join(", "));
+    let mut lines: Vec<String> = objects.into_iter().map(describe).collect();
+    if found.omitted > 0 {
+        lines.push(format!("{} more changes are not shown", found.omitted));
+    }
+    lines
 }
 
 /// Returns whether a controller supports a higher feature level than this one.

@@ -64,7 +64,7 @@ impl Proxying {
             response_headers: custom_headers(reader, namespace, context).unwrap_or_default(),
             mirror: mirror(reader, namespace),
             session: session(reader),
-            balancer: balancer(reader),
+            balancer: balancer(reader, context),
             ..Self::default()
         };
         proxying.read_protocol(reader);
@@ -263,14 +263,24 @@ fn custom_headers(
     Some(changes)
 }
 
-/// ingress-nginx prefers `upstream-hash-by`. `ewma` is the mesh's default.
-fn balancer(reader: &mut Annotations<'_>) -> Option<(&'static str, Value)> {
-    let algorithm = reader.lenient("load-balance", "`round_robin` or `ewma`", |text| {
-        matches!(text, "round_robin" | "ewma").then_some(text)
-    });
-    let round_robin = algorithm.filter(|it| *it == "round_robin");
-    let hashing = hash_balancer(reader).map(|it| ("upstream-hash-by", it));
-    hashing.or(round_robin.map(|_| ("load-balance", json!({"type": "roundRobin"}))))
+/// ingress-nginx prefers `upstream-hash-by`.
+fn balancer(reader: &mut Annotations<'_>, context: &Context<'_>) -> Option<(&'static str, Value)> {
+    let algorithm = reader.lenient(
+        "load-balance",
+        "`round_robin` or `ewma`",
+        |text| match text {
+            "round_robin" => Some("roundRobin"),
+            "ewma" => Some("peakEwma"),
+            _ => None,
+        },
+    );
+    if let Some(hashing) = hash_balancer(reader) {
+        return Some(("upstream-hash-by", hashing));
+    }
+    match algorithm? {
+        "peakEwma" if context.environment.defaults_to_peak_ewma() => None,
+        algorithm => Some(("load-balance", json!({"type": algorithm}))),
+    }
 }
 
 fn hash_balancer(reader: &mut Annotations<'_>) -> Option<Value> {

@@ -82,6 +82,17 @@ fn an_allow_list_replaces_that_of_the_class_in_either_spelling() {
 }
 
 #[test]
+fn ewma_selects_the_peak_ewma_balancer() {
+    let results = run(&[ingress(
+        "a",
+        &[("load-balance", "ewma")],
+        &["Prefix /a web"],
+    )]);
+    let balancer = &of_kind(&results[0], "TrafficPolicy")[0]["balancer"];
+    assert_eq!(balancer["type"], "peakEwma");
+}
+
+#[test]
 fn settings_of_a_service_port_are_shared_and_reported() {
     let annotations = [
         ("backend-protocol", "HTTPS"),

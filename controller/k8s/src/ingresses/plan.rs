@@ -21,6 +21,7 @@ use controller_model::kinds::GatewayParametersSpec;
 use controller_model::kinds::gateway::parameters::{ExternalTrafficPolicy, GatewayServiceType};
 use controller_model::manifest::value::read_generated;
 use controller_model::policies::displacement::claims::NEWEST;
+use controller_model::upgrade::BALANCING_LEVEL;
 use controller_model::{AnyObject, Kind, Mesh, Name, ObjectKey, State, in_namespace};
 
 /// The Ingresses of Maille's classes.
@@ -311,6 +312,10 @@ fn with_age(mut object: AnyObject, created: Option<&str>) -> (ObjectKey, String)
 }
 
 impl Environment for MeshEnvironment<'_> {
+    fn defaults_to_peak_ewma(&self) -> bool {
+        self.state.mesh().level() < BALANCING_LEVEL
+    }
+
     fn service(&self, namespace: &str, name: &str) -> ServiceLookup {
         let mesh = self.state.mesh();
         let Some(service) = mesh.service(&Name::new(namespace, name)) else {

@@ -107,6 +107,7 @@ pub(super) fn to_spec(export: &ExportedService) -> ServiceSpec {
             ..ServicePort::default()
         })
     };
+    let distribution = export.traffic_distribution.as_str();
     ServiceSpec {
         ports: export.ports.iter().filter_map(port).collect(),
         session_affinity: if export.has_client_affinity {
@@ -114,6 +115,7 @@ pub(super) fn to_spec(export: &ExportedService) -> ServiceSpec {
         } else {
             SessionAffinity::default()
         },
+        traffic_distribution: serde_json::from_value(distribution.into()).ok(),
         ..ServiceSpec::default()
     }
 }

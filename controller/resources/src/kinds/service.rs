@@ -45,7 +45,7 @@ pub struct ServiceSpec {
     pub session_affinity: SessionAffinity,
     /// Locality preference. `PreferSameZone` prefers endpoints in the client's zone.
     /// `PreferSameNode` prefers the client's Kubernetes node, then its zone. `PreferClose` is the
-    /// older name of `PreferSameZone`. Default: by the `locality` of the client's sidecar.
+    /// older name of `PreferSameZone`. Default: only clients on hosts prefer their region.
     #[serde(default, skip_serializing_if = "is_default")]
     pub traffic_distribution: Option<TrafficDistribution>,
     /// Which endpoints a client may use. Only Kubernetes Services have it, because only pods have

@@ -15,7 +15,7 @@ use super::{Duration, StringFormat, authorization_policy::TargetRef, is_default,
 pub struct TrafficPolicySpec {
     /// The Service to which the policy applies.
     pub target_ref: TargetRef,
-    /// The load balancing algorithm. Default: `peakEwma`.
+    /// The load balancing algorithm. Default: `roundRobin`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub balancer: Option<Balancer>,
     /// The retry policy. Without one, Maille's own proxy retries GET, HEAD, OPTIONS and TRACE
@@ -55,11 +55,13 @@ pub enum Failover {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
 pub struct Balancer {
-    /// The algorithm. `peakEwma` and `leastRequest` pick the better of two random endpoints.
-    /// `ringHash` and `maglev` use consistent hashing to keep a client on one endpoint.
-    /// Default: `peakEwma`.
-    #[serde(rename = "type", default)]
-    pub algorithm: Algorithm,
+    /// The algorithm. `roundRobin` picks each endpoint in turn. `peakEwma` picks the better of two
+    /// random endpoints by latency and load, and `leastRequest` by load. `ringHash` and `maglev`
+    /// use consistent hashing to keep a client on one endpoint. Default: `roundRobin`.
+    // The default depends on the feature level, so only a choice is stored. Releases up to 0.5.0
+    // read a missing type as `peakEwma`, and always stored one.
+    #[serde(rename = "type", default, skip_serializing_if = "is_default")]
+    pub algorithm: Option<Algorithm>,
     /// The request header to hash, for `ringHash` and `maglev`. Default: the client's address.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("format" = StringFormat::HeaderName))]
@@ -70,13 +72,20 @@ pub struct Balancer {
     pub slow_start: Option<Duration>,
 }
 
+impl Balancer {
+    /// Returns whether the algorithm uses consistent hashing, which no default does.
+    pub fn uses_hash(&self) -> bool {
+        self.algorithm.is_some_and(Algorithm::uses_hash)
+    }
+}
+
 /// A load balancing algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum Algorithm {
-    #[default]
     PeakEwma,
     LeastRequest,
+    #[default]
     RoundRobin,
     RingHash,
     Maglev,

@@ -27,7 +27,7 @@ pub struct WorkloadSpec {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("format" = StringFormat::Subdomain))]
     pub service_account: Option<String>,
-    /// The locality of the workload. Clients prefer nearby endpoints.
+    /// The locality of the workload, for locality-aware load balancing.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("format" = StringFormat::Locality))]
     pub locality: String,

@@ -50,7 +50,7 @@ pub(super) fn list(
             names.filter(is_selected).map(service_import).collect()
         }
         Kind::MeshSettings if mesh.settings().is_none() && is_selected(&settings_name()) => {
-            vec![default_settings()]
+            vec![default_settings(mesh)]
         }
         _ => Vec::new(),
     }
@@ -93,9 +93,9 @@ fn service_import(name: Name) -> ImplicitObject {
     }
 }
 
-fn default_settings() -> ImplicitObject {
+fn default_settings(mesh: &Mesh) -> ImplicitObject {
     let (kind, name) = (Kind::MeshSettings, settings_name());
-    let effective = settings::effective(&Default::default());
+    let effective = settings::effective(mesh, &Default::default());
     let object = json!({
         "apiVersion": kind.api_version(),
         "kind": kind.name(),

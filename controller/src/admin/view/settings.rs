@@ -13,7 +13,7 @@ pub(super) fn settings_view(mesh: &Mesh) -> ObjectView {
         .settings()
         .map_or(&defaults, |entry| &entry.object.spec);
     let (v4, v6) = vip::ranges(&spec.vip_range);
-    let effective = effective(spec);
+    let effective = effective(mesh, spec);
     ObjectView {
         cells: vec![
             ("mtls", format!("{:?}", spec.mtls.mode)),
@@ -28,15 +28,19 @@ pub(super) fn settings_view(mesh: &Mesh) -> ObjectView {
 
 /// Fills in the defaults, which the stored form omits. `identity.leafLifetime` is not filled in,
 /// because its default is in each controller's configuration.
-pub(super) fn effective(spec: &MeshSettingsSpec) -> Value {
+pub(super) fn effective(mesh: &Mesh, spec: &MeshSettingsSpec) -> Value {
     let (v4, v6) = vip::ranges(&spec.vip_range);
     let default_ttl = Duration::from_secs(xds::DEFAULT_TTL_SECONDS.into());
     let connect_timeout = spec.defaults.connect_timeout;
+    let mut balancer = spec.defaults.balancer.clone().unwrap_or_default();
+    balancer
+        .algorithm
+        .get_or_insert(xds::default_algorithm(mesh));
     let mut filled = json!(spec);
     filled["mtls"]["mode"] = json!(spec.mtls.mode);
     filled["defaultAuthorization"] = json!(spec.default_authorization);
     filled["vipRange"] = json!({ "v4": v4.to_string(), "v6": v6.to_string() });
-    filled["defaults"]["balancer"] = json!(spec.defaults.balancer.clone().unwrap_or_default());
+    filled["defaults"]["balancer"] = json!(balancer);
     filled["defaults"]["connectTimeout"] = json!(connect_timeout.unwrap_or(xds::CONNECT_TIMEOUT));
     filled["dns"]["ttl"] = json!(spec.dns.ttl.unwrap_or(default_ttl));
     filled["accessLog"]["format"] = json!(spec.access_log.format);

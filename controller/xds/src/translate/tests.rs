@@ -20,6 +20,7 @@ use controller_model::testing::{TestLog, puts};
 use controller_model::{Command, Instance, Kind, ObjectKey, Observe, ObservedObject};
 
 mod auth;
+mod balancing;
 mod cached;
 mod connect_timeouts;
 mod declared;
@@ -418,7 +419,7 @@ fn session_affinity_applies_unless_a_policy_sets_a_balancer() {
         assert_eq!(cluster.lb_policy(), expected, "{affinity} {policy}");
     };
     let client = "sessionAffinity: ClientIP, ";
-    check("", "", LbPolicy::LeastRequest);
+    check("", "", LbPolicy::RoundRobin);
     check(client, "", LbPolicy::RingHash);
     check(client, "timeout: 1s", LbPolicy::RingHash);
     check(client, "balancer: {type: roundRobin}", LbPolicy::RoundRobin);

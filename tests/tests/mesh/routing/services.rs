@@ -1,11 +1,10 @@
-//! `Service` and `Workload`: ports, addresses, locality-aware load balancing and health checks.
+//! `Service` and `Workload`: ports, addresses and health checks.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use maille_tests::application::Application;
-use maille_tests::cluster;
 use maille_tests::mesh::{Mesh, MeshServer, NAMESPACE, await_ok, object, policy, send_line};
 use maille_tests::opaque;
 use maille_tests::ports;
@@ -179,65 +178,6 @@ async fn a_server_first_protocol_works_declared_or_not(
             "{received:?}"
         );
     }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn near_endpoints_are_preferred_with_failover_to_far_ones() -> anyhow::Result<()> {
-    check_locality_failover(SidecarKind::Native).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_envoy_prefers_near_endpoints_too() -> anyhow::Result<()> {
-    check_locality_failover(SidecarKind::Envoy).await
-}
-
-async fn check_locality_failover(kind: SidecarKind) -> anyhow::Result<()> {
-    let mesh = Mesh::start("http", &[]).await?;
-    let plan = SidecarSpec::client(NAMESPACE, "local").with_kind(kind);
-    let mut local = Sidecar::prepare(&mesh.cluster, plan, |config| {
-        config["workload"]["locality"] = json!("eu/a");
-    })
-    .await?;
-    local.restart().await?;
-    local.ready().await?;
-    let mut documents = Vec::new();
-    let mut applications = Vec::new();
-    for (name, locality) in [("near", "eu/a"), ("region", "eu/b"), ("far", "us/a")] {
-        let application = Application::start(name).await?;
-        let address = application.address();
-        let spec = json!({"addresses": [address.ip()], "locality": locality, "ports": [{"name": "main", "port": address.port()}]});
-        documents.push(labelled("Workload", NAMESPACE, name, "spread", &spec));
-        applications.push(application);
-    }
-    let port = json!({"name": "main", "port": 80, "targetPort": "main", "appProtocol": "http"});
-    let (workload, listeners) = listeners("local", &[json!({"name": "spread", "port": 80})]);
-    documents.extend([
-        object(
-            "Service",
-            "spread",
-            &json!({"selector": {"app": "spread"}, "ports": [port]}),
-        ),
-        workload,
-    ]);
-    let index = mesh.cluster.apply(&documents.join("\n---\n")).await?;
-    local.wait_for_ack(&mesh.cluster, index).await?;
-    let listen = listeners[0];
-    await_ok(listen).await?;
-    for expected in ["near", "region", "far"] {
-        for _ in 0..10 {
-            let server = send_line(listen, "GET /").await?.echoed()?.field("server");
-            ensure!(
-                server == expected,
-                "{server} responded, but {expected} is nearer"
-            );
-        }
-        let mut admin = mesh.cluster.any_admin().await?;
-        let index = cluster::delete(&mut admin, "Workload", NAMESPACE, expected).await?;
-        local.wait_for_ack(&mesh.cluster, index).await?;
-    }
-    let response = send_line(listen, "GET /").await?;
-    ensure!(response.status == 503, "{}", response.status);
     Ok(())
 }
 

@@ -1,8 +1,6 @@
 //! The checks for objects that cannot work: on some of the connected proxies, on any, behind a
 //! route, or once the upgrade is finalized.
 
-use std::collections::BTreeMap;
-
 use cli_core::cluster::{Client, Cluster};
 use tonic::{Request, Status};
 use xds_api::generated::maille::v1 as api;
@@ -10,6 +8,7 @@ use xds_api::node::NAMESPACE_HEADER;
 
 use crate::commands::check::finding::list_names;
 use crate::commands::check::{CheckId, Finding};
+use crate::commands::operate::finalize::describe_changes;
 
 const CHECKS: [CheckId; 5] = [
     CheckId::ProxiesEnforce,
@@ -35,28 +34,20 @@ pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> [Fin
             open_hosts(&response.open_hosts.unwrap_or_default().names),
             faults(&response.faults),
             bypasses(&response.bypasses.unwrap_or_default().messages),
-            finalization(response.finalization.unwrap_or_default()),
+            finalization(&response.finalization.unwrap_or_default()),
         ],
         Err(status) => CHECKS.map(|id| Finding::from_status(id, &status)),
     }
 }
 
 /// Warns about the changes that the controller reports for a pending feature level, because the
-/// finalization cannot be undone. An empty list does not show that any object was examined.
-fn finalization(found: api::FinalizationChanges) -> Finding {
+/// finalization cannot be undone.
+fn finalization(found: &api::FinalizationChanges) -> Finding {
     const ID: CheckId = CheckId::Finalization;
-    let api::FinalizationChanges { changes, omitted } = found;
-    let mut objects = BTreeMap::<&str, Vec<&str>>::new();
-    for change in &changes {
-        let listed = objects.entry(&change.message).or_default();
-        listed.push(&change.object);
-    }
-    let describe = |(text, names): (&str, Vec<&str>)| format!("{}: {text}", names.join(", "));
-    let mut texts: Vec<String> = objects.into_iter().map(describe).collect();
-    texts.extend((omitted > 0).then(|| format!("{omitted} more changes are not shown")));
+    let texts = describe_changes(found);
     let good = "the controller reports no change that waits for finalization".to_owned();
     let bad = format!("once the upgrade is finalized: {}", texts.join(". "));
-    Finding::new(ID, changes.is_empty(), good, bad).or_warning()
+    Finding::new(ID, texts.is_empty(), good, bad).or_warning()
 }
 
 /// Only warns, because the controllers cannot see a host's firewall or its cloud's.

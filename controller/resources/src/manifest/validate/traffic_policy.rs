@@ -47,7 +47,7 @@ pub(super) fn check_settings(settings: &Defaults, at: &str, validator: &mut Obje
 }
 
 fn check_balancer(balancer: &Balancer, at: &str, validator: &mut ObjectValidator<'_>) {
-    let uses_hash = balancer.algorithm.uses_hash();
+    let uses_hash = balancer.uses_hash();
     if balancer.hash_header.is_some() && !uses_hash {
         let message =
             "`hashHeader` requires ringHash or maglev; change `type`, or remove `hashHeader`";

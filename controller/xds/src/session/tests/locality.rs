@@ -6,12 +6,15 @@ use prost::Message;
 use xds_api::envoy::config::endpoint::v3::ClusterLoadAssignment;
 
 use super::*;
+use controller_model::kinds::TrafficDistribution;
 
 const WEB: &str = "shop/web:81";
 
-/// Creates a stream for a client in `locality` that subscribes to a service's endpoints.
+/// Creates a stream for a client in `locality` that subscribes to the endpoints of a service, which
+/// asks for the client's zone.
 fn client_in(dialect: Dialect, locality: &str) -> Fixture {
     let mut fixture = Fixture::new();
+    set_distribution(&mut fixture, Some(TrafficDistribution::PreferClose));
     fixture
         .log
         .run(move_client(locality))
@@ -31,6 +34,13 @@ fn client_in(dialect: Dialect, locality: &str) -> Fixture {
     fixture.session = Session::new(client, &fixture.cache, published);
     fixture.request(TypeUrl::Endpoints, &[WEB]);
     fixture
+}
+
+fn set_distribution(fixture: &mut Fixture, distribution: Option<TrafficDistribution>) {
+    let mesh = fixture.log.state.mesh();
+    let mut web = mesh.services()[&Name::new("shop", "web")].object.clone();
+    web.spec.traffic_distribution = distribution;
+    fixture.log.run(puts(&web.to_json())).into_result().unwrap();
 }
 
 fn move_client(locality: &str) -> Command {
@@ -113,14 +123,13 @@ fn hashing_balancer_ignores_locality() {
 }
 
 #[test]
-fn native_client_gets_priorities_only_with_traffic_distribution() {
-    let mut fixture = client_in(Dialect::Native, "eu/b");
-    fixture.drain();
-    assert_eq!(localities_by_priority(&fixture), ["0 eu/a", "0 eu/b"]);
-    let mesh = fixture.log.state.mesh();
-    let mut web = mesh.services()[&Name::new("shop", "web")].object.clone();
-    web.spec.traffic_distribution = Some(controller_model::kinds::TrafficDistribution::PreferClose);
-    fixture.log.run(puts(&web.to_json())).into_result().unwrap();
-    fixture.publish();
-    assert_eq!(localities_by_priority(&fixture), ["0 eu/b", "1 eu/a"]);
+fn clients_prefer_their_zone_only_with_traffic_distribution() {
+    for dialect in [Dialect::Native, Dialect::Envoy] {
+        let mut fixture = client_in(dialect, "eu/b");
+        fixture.drain();
+        assert_eq!(localities_by_priority(&fixture), ["0 eu/b", "1 eu/a"]);
+        set_distribution(&mut fixture, None);
+        fixture.publish();
+        assert_eq!(localities_by_priority(&fixture), ["0 eu/a", "0 eu/b"]);
+    }
 }

@@ -26,13 +26,17 @@ use xds_api::envoy::extensions::http::early_header_mutation::header_mutation::v3
 use xds_api::envoy::extensions::transport_sockets::tls::v3::{Secret, secret};
 
 use super::*;
-use crate::translate::native::tests::sample;
+use crate::translate::native::tests::sample_at;
 use controller_model::testing::{TestLog, instance, puts};
 use controller_model::{Command, EnvoyListeners, Kind};
 
 /// Returns the native dialect's sample mesh, plus trust roots and an Envoy workload `web-4`.
 pub(crate) fn mesh() -> TestLog {
-    let mut log = sample();
+    mesh_at(xds_api::node::LEVEL)
+}
+
+fn mesh_at(level: u32) -> TestLog {
+    let mut log = sample_at(level);
     set_roots(&mut log);
     log.run(Command::Register(envoy("web-4")))
         .into_result()
@@ -96,7 +100,7 @@ fn reachable(
 #[test]
 fn level_5_bytes_are_stable() {
     let mut text = String::new();
-    for ((kind, name), translated) in reachable(&mesh(), "web-4") {
+    for ((kind, name), translated) in reachable(&mesh_at(5), "web-4") {
         let version = translated.map_or("(missing)".to_owned(), |translated| {
             translated.resource.version().to_string()
         });

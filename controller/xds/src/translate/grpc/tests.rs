@@ -20,7 +20,7 @@ use xds_api::envoy::extensions::transport_sockets::tls::v3::{
 };
 
 use super::*;
-use crate::translate::native::tests::sample;
+use crate::translate::native::tests::sample_at;
 use crate::translate::route::matching::route_match;
 use controller_model::kinds::route::http::Match;
 use controller_model::testing::{TestLog, instance, puts};
@@ -30,7 +30,11 @@ const SERVER_LISTENER: &str = "serve/shop/api-1/0.0.0.0:50051";
 
 /// Returns the native dialect's sample mesh, plus a gRPC server `api-1` behind the service `api`.
 fn mesh() -> TestLog {
-    let mut log = sample();
+    mesh_at(xds_api::node::LEVEL)
+}
+
+fn mesh_at(level: u32) -> TestLog {
+    let mut log = sample_at(level);
     register(&mut log, server("api-1"));
     let port = "apiVersion: v1\nkind: Service\nmetadata: {name: api, namespace: shop}\nspec: {selector: {app: api}, ports: [{port: 80, targetPort: 50051, appProtocol: grpc}]}\n";
     log.run(puts(port)).into_result().unwrap();
@@ -108,7 +112,7 @@ fn level_5_bytes_are_stable() {
         "api.shop.mesh:80",
         SERVER_LISTENER,
     ];
-    for ((kind, name), translated) in reachable(&mesh(), &listeners) {
+    for ((kind, name), translated) in reachable(&mesh_at(5), &listeners) {
         let version = translated.map_or("(missing)".to_owned(), |translated| {
             translated.resource.version().to_string()
         });

@@ -13,11 +13,11 @@ use crate::translate::upstream::cluster::{
     base_eds_cluster, closest_lb_policy, eds_resource, thresholds, to_outlier_detection,
 };
 use crate::translate::upstream::external::OriginatedTls;
-use crate::translate::upstream::policy::{PortPolicy, policy};
+use crate::translate::upstream::policy::{PortBalancer, PortPolicy, policy};
 use crate::translate::upstream::protocol::protocol_of;
 use controller_model::Mesh;
 use controller_model::kinds::backend_tls_policy::BackendTlsPolicy;
-use controller_model::kinds::traffic_policy::{Algorithm, Balancer};
+use controller_model::kinds::traffic_policy::Algorithm;
 
 pub(super) fn translate(
     mesh: &Mesh,
@@ -83,7 +83,7 @@ pub(super) fn eds_cluster(
     eds_resource(name.clone(), &cluster, name, None)
 }
 
-fn balancer(balancer: &Balancer) -> v1::Balancer {
+fn balancer(balancer: &PortBalancer) -> v1::Balancer {
     match balancer.algorithm {
         Algorithm::PeakEwma => v1::Balancer::PeakEwma,
         Algorithm::LeastRequest => v1::Balancer::LeastRequest,
@@ -93,7 +93,7 @@ fn balancer(balancer: &Balancer) -> v1::Balancer {
     }
 }
 
-fn hash_header(balancer: &Balancer) -> String {
+fn hash_header(balancer: &PortBalancer) -> String {
     let header = balancer
         .hash_header
         .clone()

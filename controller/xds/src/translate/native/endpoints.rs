@@ -4,13 +4,15 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use xds_api::envoy::config::endpoint::v3::LbEndpoint;
+use xds_api::envoy::config::endpoint::v3::{LbEndpoint, LocalityLbEndpoints};
 use xds_api::maille::v1::{self, EndpointExtra};
 
 use crate::names::ServicePortRef;
 use crate::translate::TranslatedResource;
-use crate::translate::messages::metadata;
-use crate::translate::upstream::{assignment, endpoint_at, health_status, locality::prioritized};
+use crate::translate::messages::{locality, metadata};
+use crate::translate::upstream::locality::{assign_priorities, eligible};
+use crate::translate::upstream::{assignment, endpoint_at, health_status};
+use controller_model::upgrade::BALANCING_LEVEL;
 use controller_model::{Mesh, MeshMode, ServiceEndpoint};
 
 /// Builds the EDS resource for clients at a location. Returns `None` if the port does not exist.
@@ -22,8 +24,22 @@ pub(crate) fn translate(
 ) -> Option<TranslatedResource> {
     mesh.service_port(&port.service, port.port)?;
     let local = mesh.endpoints(&port.service, port.port);
-    let mut groups = prioritized(mesh, port, client, local, lb_endpoint);
-    groups.extend(super::remote::endpoints(mesh, port));
+    let mut located = eligible(mesh, port, client, local, lb_endpoint);
+    let mut unprioritized = Vec::new();
+    for (zone, lb_endpoints) in super::remote::endpoints(mesh, port) {
+        if mesh.level() < BALANCING_LEVEL {
+            unprioritized.push(LocalityLbEndpoints {
+                locality: locality(zone),
+                lb_endpoints,
+                ..Default::default()
+            });
+        } else {
+            // The proxy orders by failover rank first, so a near peer does not displace this mesh.
+            located.extend(lb_endpoints.into_iter().map(|it| (zone.to_owned(), it)));
+        }
+    }
+    let mut groups = assign_priorities(mesh, port, client, located);
+    groups.append(&mut unprioritized);
     Some(assignment(name, groups))
 }
 

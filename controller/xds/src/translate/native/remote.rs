@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use xds_api::envoy::config::core::v3::HealthStatus;
-use xds_api::envoy::config::endpoint::v3::{LbEndpoint, LocalityLbEndpoints};
+use xds_api::envoy::config::endpoint::v3::LbEndpoint;
 use xds_api::maille::v1::{self, EndpointExtra, ExportedEndpoint, RemoteEndpoint};
 use xds_api::peering::PassthroughTarget;
 
 use crate::names::ServicePortRef;
-use crate::translate::messages::{locality, metadata};
+use crate::translate::messages::metadata;
 use crate::translate::upstream::{endpoint_at, policy::PortPolicy};
 use controller_model::Mesh;
 use controller_model::peering::{PeeredMesh, imported_name};
@@ -21,9 +21,12 @@ const FAILOVER_RANK: u32 = 1;
 const STALE_RANK: u32 = 2;
 
 /// Returns a port's endpoints in peered meshes, grouped by locality.
-pub(super) fn endpoints(mesh: &Mesh, port: &ServicePortRef) -> Vec<LocalityLbEndpoints> {
+pub(super) fn endpoints<'a>(
+    mesh: &'a Mesh,
+    port: &ServicePortRef,
+) -> BTreeMap<&'a str, Vec<LbEndpoint>> {
     if mesh.peerings().is_empty() {
-        return Vec::new();
+        return BTreeMap::new();
     }
     let is_import = imported_name(&port.service).is_some();
     let mut localities: BTreeMap<&str, Vec<LbEndpoint>> = BTreeMap::new();
@@ -42,13 +45,7 @@ pub(super) fn endpoints(mesh: &Mesh, port: &ServicePortRef) -> Vec<LocalityLbEnd
             group.extend(lb_endpoint(remote.mesh, &exported, endpoint, rank));
         }
     }
-    let groups = localities.into_iter();
-    let groups = groups.map(|(name, lb_endpoints)| LocalityLbEndpoints {
-        locality: locality(name),
-        lb_endpoints,
-        ..Default::default()
-    });
-    groups.collect()
+    localities
 }
 
 /// Lets a port eject all endpoints of one mesh if another can serve. A backend that inherits a

@@ -34,7 +34,11 @@ pub(crate) fn sample_text() -> String {
 
 /// Returns the sample mesh with its sidecars registered.
 pub(crate) fn sample() -> TestLog {
-    let mut log = TestLog::new();
+    sample_at(xds_api::node::LEVEL)
+}
+
+pub(crate) fn sample_at(level: u32) -> TestLog {
+    let mut log = TestLog::at_level(level);
     log.run(puts(&sample_text())).into_result().unwrap();
     for (name, address, health, locality) in [
         ("web-1", "10.0.0.1", 1, "eu/a"),
@@ -235,7 +239,7 @@ fn unknown_names_have_no_resource() {
 /// Changing a level 5 resource would resend it to every client during an upgrade.
 #[test]
 fn level_5_bytes_are_stable() {
-    let log = sample();
+    let log = sample_at(5);
     let cache = crate::cache::ResourceCache::new(&log.state);
     let published = cache.published();
     let mut text = String::new();

@@ -21,10 +21,9 @@ use super::retry::{exclude_timeouts, retry_policy, rule_retries, time_of_all_att
 use crate::names::ServicePortRef;
 use crate::scope::Dialect;
 use crate::translate::messages::{duration, uint32};
-use crate::translate::upstream::policy::{PortPolicy, policy};
+use crate::translate::upstream::policy::{PortBalancer, PortPolicy, policy};
 use controller_model::kinds::route::BackendRef;
 use controller_model::kinds::route::http::Rule;
-use controller_model::kinds::traffic_policy::Balancer;
 use controller_model::{Mesh, Name};
 
 /// HTTP status for a request with no usable backend, as Gateway API specifies.
@@ -193,7 +192,7 @@ impl ActionBuilder<'_> {
 }
 
 /// Returns the key of a hashing balancer: the policy's header, or else the client's address.
-fn hash_policy(balancer: &Balancer) -> Option<HashPolicy> {
+fn hash_policy(balancer: &PortBalancer) -> Option<HashPolicy> {
     let key = match &balancer.hash_header {
         Some(name) => PolicySpecifier::Header(Header {
             header_name: name.to_ascii_lowercase(),

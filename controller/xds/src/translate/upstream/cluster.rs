@@ -14,11 +14,11 @@ use xds_api::envoy::r#type::v3::Percent;
 use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::policy::PortPolicy;
+use super::policy::{PortBalancer, PortPolicy};
 use crate::translate::TranslatedResource;
 use crate::translate::messages::{ads, duration, uint32};
 use controller_model::kinds::Duration;
-use controller_model::kinds::traffic_policy::{self, Algorithm, Balancer, Ejection};
+use controller_model::kinds::traffic_policy::{self, Algorithm, Ejection};
 
 /// Default retry budget, as a percentage of active requests. Same as Envoy's default.
 pub(crate) const BUDGET_PERCENT: u32 = 20;
@@ -59,7 +59,7 @@ pub(crate) fn eds_resource(
 }
 
 /// Returns the Envoy load balancing policy closest to `balancer`.
-pub(crate) fn closest_lb_policy(balancer: &Balancer) -> LbPolicy {
+pub(crate) fn closest_lb_policy(balancer: &PortBalancer) -> LbPolicy {
     match balancer.algorithm {
         Algorithm::PeakEwma | Algorithm::LeastRequest => LbPolicy::LeastRequest,
         Algorithm::RoundRobin => LbPolicy::RoundRobin,
@@ -69,7 +69,7 @@ pub(crate) fn closest_lb_policy(balancer: &Balancer) -> LbPolicy {
 }
 
 /// Returns Envoy's configuration of the balancer's slow start, if it has one.
-pub(crate) fn slow_start(balancer: &Balancer) -> Option<LbConfig> {
+pub(crate) fn slow_start(balancer: &PortBalancer) -> Option<LbConfig> {
     let slow_start_config = Some(SlowStartConfig {
         slow_start_window: Some(duration(balancer.slow_start?)),
     });

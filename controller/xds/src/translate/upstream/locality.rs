@@ -1,6 +1,6 @@
-//! Locality-aware load balancing by xDS priorities: the client's zone, then its region, then the
-//! rest. A service can also prefer the client's node, or allow only that node. Endpoints are
-//! therefore shared only between clients in the same location.
+//! Locality-aware load balancing by xDS priorities. A Service can ask its clients to prefer their
+//! node or zone, and then their region, or allow only their node. Otherwise, only hosts prefer
+//! their region. Endpoints are therefore shared only between clients in the same location.
 //!
 //! A location is the string `<region>/<zone>`, followed by `@<node>` for a pod.
 
@@ -18,6 +18,8 @@ use crate::scope::Dialect;
 use crate::translate::messages::locality;
 use crate::translate::{TranslatedResource, workload};
 use controller_model::kinds::{InternalTrafficPolicy, TrafficDistribution};
+use controller_model::peering::imported_name;
+use controller_model::upgrade::BALANCING_LEVEL;
 use controller_model::{Mesh, Name, ServiceEndpoint};
 
 /// Separates the locality from the node in a location.
@@ -45,8 +47,21 @@ fn endpoint_location(endpoint: &ServiceEndpoint) -> String {
     location(&endpoint.locality, &endpoint.node).into_owned()
 }
 
-/// Returns the part of a client's location that affects a service's endpoints. The native proxy
-/// balances without priorities unless the service sets a traffic distribution.
+/// Returns the region of a locality, or of a host's location.
+fn region(locality: &str) -> &str {
+    locality.split('/').next().unwrap_or_default()
+}
+
+/// Returns the locality preference that a Service or an import asks for.
+fn traffic_distribution(mesh: &Mesh, service: &Name) -> Option<TrafficDistribution> {
+    if mesh.level() < BALANCING_LEVEL && imported_name(service).is_some() {
+        return None;
+    }
+    mesh.service(service)?.traffic_distribution
+}
+
+/// Returns the part of a client's location that affects a service's endpoints. Without a traffic
+/// distribution, the native proxy gets no priorities: on a host, it prefers its region itself.
 pub(crate) fn relevant_location<'a>(
     dialect: Dialect,
     mesh: &Mesh,
@@ -54,15 +69,20 @@ pub(crate) fn relevant_location<'a>(
     client: &'a str,
 ) -> &'a str {
     // A pod that is dialled by address is the only endpoint.
-    let Some(service) = mesh.service(&port.service) else {
+    if mesh.service(&port.service).is_none() {
         return "";
-    };
+    }
     let (prefix, location) = same_host::split(client);
-    let relevant = match (service.traffic_distribution, dialect) {
+    let zone = location.split(NODE_SEPARATOR).next().unwrap_or_default();
+    let is_pod = location.contains(NODE_SEPARATOR);
+    let relevant = match traffic_distribution(mesh, &port.service) {
         _ if is_node_local(mesh, port) => location,
-        (None, Dialect::Native) => "",
-        (Some(TrafficDistribution::PreferSameNode), _) => location,
-        _ => location.split(NODE_SEPARATOR).next().unwrap_or_default(),
+        Some(TrafficDistribution::PreferSameNode) => location,
+        Some(TrafficDistribution::PreferSameZone | TrafficDistribution::PreferClose) => zone,
+        None if dialect == Dialect::Native => "",
+        None if mesh.level() < BALANCING_LEVEL => zone,
+        None if is_pod => "",
+        None => region(location),
     };
     if same_host::may_serve(mesh, &port.service, prefix) {
         &client[..prefix.len() + relevant.len()]
@@ -99,35 +119,59 @@ pub(crate) fn prioritized(
     mesh: &Mesh,
     port: &ServicePortRef,
     client: &str,
-    mut endpoints: Vec<ServiceEndpoint>,
+    endpoints: Vec<ServiceEndpoint>,
     convert: impl Fn(&ServiceEndpoint) -> Option<LbEndpoint>,
 ) -> Vec<LocalityLbEndpoints> {
+    let located = eligible(mesh, port, client, endpoints, convert);
+    assign_priorities(mesh, port, client, located)
+}
+
+/// Returns the endpoints that a client may use, each with its location.
+pub(crate) fn eligible(
+    mesh: &Mesh,
+    port: &ServicePortRef,
+    client: &str,
+    mut endpoints: Vec<ServiceEndpoint>,
+    convert: impl Fn(&ServiceEndpoint) -> Option<LbEndpoint>,
+) -> Vec<(String, LbEndpoint)> {
     if is_node_local(mesh, port) {
         // A client without a node has no node-local endpoints.
         let client_node = client.split_once(NODE_SEPARATOR).map(|(_, node)| node);
         endpoints.retain(|endpoint| client_node == Some(endpoint.node.as_str()));
     }
     retain_eligible(mesh, &port.service, &mut endpoints);
-    let endpoints = endpoints.iter();
-    let located =
-        endpoints.filter_map(|endpoint| Some((endpoint_location(endpoint), convert(endpoint)?)));
-    group_by_locality(effective_location(mesh, port, client), located)
+    let located = endpoints
+        .iter()
+        .filter_map(|endpoint| Some((endpoint_location(endpoint), convert(endpoint)?)));
+    located.collect()
 }
 
-/// Ignores the client's location under a hashing balancer, which must pick the same endpoint for
-/// all clients.
-fn effective_location<'a>(mesh: &Mesh, port: &ServicePortRef, client: &'a str) -> &'a str {
+/// Groups `(location, endpoint)` pairs, with the priorities that a port gives a client.
+pub(crate) fn assign_priorities(
+    mesh: &Mesh,
+    port: &ServicePortRef,
+    client: &str,
+    endpoints: Vec<(String, LbEndpoint)>,
+) -> Vec<LocalityLbEndpoints> {
+    // A hashing balancer must pick the same endpoint for all clients.
     if policy(mesh, port).balancer.algorithm.uses_hash() {
-        ""
-    } else {
-        client
+        return group_by_locality("", Distance::Remote, endpoints);
     }
+    let has_distribution = traffic_distribution(mesh, &port.service).is_some();
+    let equal_within = if has_distribution || mesh.level() < BALANCING_LEVEL {
+        Distance::Node
+    } else {
+        Distance::Region
+    };
+    group_by_locality(client, equal_within, endpoints)
 }
 
 /// Groups `(location, endpoint)` pairs by locality and assigns priorities. xDS requires these to
-/// count from 0 without gaps, even if some distance has no endpoints.
+/// count from 0 without gaps, even if some distance has no endpoints. All endpoints up to the
+/// distance `equal_within` share a priority.
 fn group_by_locality(
     client: &str,
+    equal_within: Distance,
     endpoints: impl IntoIterator<Item = (String, LbEndpoint)>,
 ) -> Vec<LocalityLbEndpoints> {
     let (client, client_node) = client.split_once(NODE_SEPARATOR).unwrap_or((client, ""));
@@ -142,11 +186,12 @@ fn group_by_locality(
         group.or_default().push(endpoint);
     }
     let distance = |(server, same_node): &(String, bool)| {
-        if *same_node {
+        let actual = if *same_node {
             Distance::Node
         } else {
             distance(client, server)
-        }
+        };
+        actual.max(equal_within)
     };
     let distances = localities.keys().map(distance);
     let nearest_first: BTreeSet<Distance> = distances.collect();
@@ -172,9 +217,6 @@ enum Distance {
 
 /// Returns the distance between localities. A client without a locality is near every endpoint.
 fn distance(client: &str, server: &str) -> Distance {
-    fn region(locality: &str) -> &str {
-        locality.split('/').next().unwrap_or_default()
-    }
     if client.is_empty() || client == server {
         Distance::Zone
     } else if region(client) == region(server) {
@@ -194,7 +236,7 @@ mod tests {
             let endpoints = server
                 .iter()
                 .map(|(server, _)| ((*server).to_owned(), LbEndpoint::default()));
-            let actual: Vec<_> = group_by_locality(client, endpoints)
+            let actual: Vec<_> = group_by_locality(client, Distance::Node, endpoints)
                 .into_iter()
                 .map(|group| (group.locality, group.priority))
                 .collect();
@@ -221,7 +263,7 @@ mod tests {
     #[test]
     fn trailing_slash_does_not_create_a_second_locality() {
         let server = ["eu", "eu/", "us"].map(|name| (name.to_owned(), LbEndpoint::default()));
-        let actual = group_by_locality("eu/", server).into_iter();
+        let actual = group_by_locality("eu/", Distance::Node, server).into_iter();
         let actual: Vec<_> = actual
             .map(|group| (group.lb_endpoints.len(), group.priority))
             .collect();
@@ -233,7 +275,7 @@ mod tests {
         let server = ["eu/a@one", "eu/a@two", "eu/b@one", "eu/b@three", "@four"];
         let check = |client: &str, expected: &[(&str, u32, usize)]| {
             let endpoints = server.map(|server| (server.to_owned(), LbEndpoint::default()));
-            let actual = group_by_locality(client, endpoints).into_iter();
+            let actual = group_by_locality(client, Distance::Node, endpoints).into_iter();
             let actual: Vec<_> = actual
                 .map(|group| (group.locality, group.priority, group.lb_endpoints.len()))
                 .collect();

@@ -5,6 +5,7 @@ use controller_model::Mesh;
 use controller_model::kinds::DEFAULT_AFFINITY_SECONDS;
 use controller_model::kinds::traffic_policy::{Algorithm, Balancer, Ejection, Limits, Retries};
 use controller_model::kinds::{Duration, SessionAffinity, TrafficPolicySpec};
+use controller_model::upgrade::BALANCING_LEVEL;
 
 /// Default timeout for connect plus handshake: far above any normal round trip, and well below
 /// typical client timeouts.
@@ -13,10 +14,18 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// covers the retransmissions of a SYN after 1, 3 and 7 s.
 const LAST_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A [`Balancer`] with its default filled in.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PortBalancer {
+    pub(crate) algorithm: Algorithm,
+    pub(crate) hash_header: Option<String>,
+    pub(crate) slow_start: Option<Duration>,
+}
+
 /// The effective traffic settings of one port.
 #[derive(Debug, Default)]
 pub(crate) struct PortPolicy {
-    pub(crate) balancer: Balancer,
+    pub(crate) balancer: PortBalancer,
     /// Set if the balancer implements the Service's session affinity.
     pub(crate) affinity_timeout: Option<Duration>,
     pub(crate) retries: Option<Retries>,
@@ -39,14 +48,19 @@ pub(crate) fn policy(mesh: &Mesh, port: &ServicePortRef) -> PortPolicy {
     let ejection = configured.ejection.or(defaults.ejection);
     let affinity_timeout = affinity_timeout(mesh, port).filter(|_| configured.balancer.is_none());
     let by_client = affinity_timeout.map(|_| Balancer {
-        algorithm: Algorithm::RingHash,
+        algorithm: Some(Algorithm::RingHash),
         ..Balancer::default()
     });
     let balancer = configured.balancer.or(by_client).or(defaults.balancer);
+    let balancer = balancer.unwrap_or_default();
     let connect_timeout = configured.connect_timeout.or(defaults.connect_timeout);
 
     PortPolicy {
-        balancer: balancer.unwrap_or_default(),
+        balancer: PortBalancer {
+            algorithm: balancer.algorithm.unwrap_or(default_algorithm(mesh)),
+            hash_header: balancer.hash_header,
+            slow_start: balancer.slow_start,
+        },
         affinity_timeout,
         // Keep a policy with zero attempts: without any policy, a sidecar retries some requests by
         // default.
@@ -56,6 +70,15 @@ pub(crate) fn policy(mesh: &Mesh, port: &ServicePortRef) -> PortPolicy {
         last_connect_timeout: connect_timeout.is_none().then_some(LAST_CONNECT_TIMEOUT),
         ejection: ejection.filter(|ejection| ejection.consecutive_errors > 0),
         limits: configured.limits.or(defaults.limits).unwrap_or_default(),
+    }
+}
+
+/// Returns the algorithm of a balancer that names none.
+pub fn default_algorithm(mesh: &Mesh) -> Algorithm {
+    if mesh.level() < BALANCING_LEVEL {
+        Algorithm::PeakEwma
+    } else {
+        Algorithm::default()
     }
 }
 
