@@ -1,41 +1,46 @@
 //! Load balancing: picks the endpoint for a request or connection. Per-endpoint statistics survive
 //! snapshot updates.
+//!
+//! `history` decides which endpoints to avoid, and `picker` picks among the others. Both take time
+//! and randomness as arguments, so that `tests/simulation` can search for an incident in which they
+//! do worse than plain round-robin.
 
 mod affinity;
 mod ejection;
+mod avoidance;
+mod credit;
+mod latency;
+mod history;
 mod endpoint;
 mod failover;
 mod hashing;
-mod failures;
-mod latency;
-mod probe;
-mod history;
 mod lease;
-mod peak_ewma;
 mod circuit_breaker;
-mod slow_start;
+mod rotation;
 mod tiers;
+mod picker;
 
 pub use affinity::Affinities;
 pub(crate) use circuit_breaker::{CircuitPermit, Overloaded, RetryPermit};
 pub(crate) use endpoint::{AttemptOutcome, EndpointState};
 pub(crate) use hashing::hash;
-pub(crate) use history::Verdict;
-pub(crate) use lease::EndpointLease;
+pub(crate) use lease::{EndpointLease, Verdict};
 
 use arc_swap::ArcSwap;
 use circuit_breaker::InFlight;
 use hashing::HashTable;
+use history::ClusterHistory;
 use http::header::HOST;
 use http::request::Parts;
+use parking_lot::Mutex;
+use picker::Picker;
 use prometheus_client::metrics::counter::Counter;
 use proxy_rules::snapshot::{
     Balancing, Cluster, Endpoint, EndpointHealth, Endpoints, HashKey, Locality,
 };
+use rand::Rng;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 use tiers::LocalityTiers;
 use tokio::time::Instant;
 
@@ -45,7 +50,6 @@ use tokio::time::Instant;
 pub(crate) struct Balancer<T> {
     state: ArcSwap<BalancerState<T>>,
     counts: Arc<InFlight>,
-    next_turn: AtomicUsize,
     ejections: Arc<Counter>,
     locality: Locality,
     affinities: Affinities,
@@ -60,8 +64,7 @@ struct BalancerState<T> {
     table: Option<HashTable>,
     /// The index of each endpoint in `table` by its hash, if the cluster has session affinity.
     by_hash: HashMap<u64, usize>,
-    /// When the newest endpoint was added, unless all were there from the start.
-    last_added: Option<Instant>,
+    history: Arc<Mutex<ClusterHistory>>,
     /// Whether some endpoints are in peered meshes.
     spans_meshes: bool,
 }
@@ -80,7 +83,6 @@ impl<T> Balancer<T> {
         Self {
             state: ArcSwap::from_pointee(state),
             counts: Arc::default(),
-            next_turn: AtomicUsize::new(0),
             ejections,
             locality,
             affinities: Affinities::default(),
@@ -97,6 +99,7 @@ impl<T> Balancer<T> {
         &self,
         cluster: &Arc<Cluster>,
         source: &Arc<Endpoints>,
+        now: Instant,
         make_data: impl Fn(&Endpoint) -> T,
     ) {
         let state = self.state.load();
@@ -104,7 +107,13 @@ impl<T> Balancer<T> {
             return;
         }
         let (cluster, source) = (cluster.clone(), source.clone());
-        let next = BalancerState::new(cluster, source, &self.locality, Some(&state), make_data);
+        let next = BalancerState::new(
+            cluster,
+            source,
+            &self.locality,
+            Some((&state, now)),
+            make_data,
+        );
         self.state.store(Arc::new(next));
     }
 
@@ -132,6 +141,7 @@ impl<T> Balancer<T> {
         now: Instant,
         key: u64,
         tried: &[Arc<EndpointState<T>>],
+        rng: &mut impl Rng,
     ) -> Option<EndpointLease<T>> {
         let state = self.state.load();
         let endpoints = &state.endpoints;
@@ -158,38 +168,20 @@ impl<T> Balancer<T> {
                 .or_else(|| table.pick(key, |_| true))?;
             return Some(EndpointLease::new(endpoints[index].clone(), now));
         }
-        let random = rand::random::<u64>();
-        // Panic mode: with no healthy endpoint, use any, so that a brief failure of all is not an
-        // outage.
-        let tiers = &state.tiers;
-        let tier = tiers
-            .choose(random, usable)
-            .or_else(|| tiers.choose(random, untried).filter(|_| !tried.is_empty()))
-            .or_else(|| tiers.choose(random, |index| !endpoints[index].is_ejected(now)))
-            .unwrap_or_else(|| tiers.all());
-        let is_warming = |window: &Duration| state.last_added.is_some_and(|it| now - it < *window);
-        let window = state.cluster.slow_start.filter(is_warming);
-        let warm = window.map(|it| slow_start::candidates(endpoints, tier, usable, it, now));
-        let tier = warm.as_deref().unwrap_or(tier);
-        let index = match state.cluster.balancing {
-            Balancing::RoundRobin => self.round_robin(tier, usable),
-            Balancing::LeastRequest => two_choices(tier, usable).map(|(first, second)| {
-                let load = |index: usize| endpoints[index].weighted_load();
-                if load(second) < load(first) {
-                    second
-                } else {
-                    first
-                }
-            }),
-            _ => two_choices(tier, usable)
-                .map(|pair| peak_ewma::choose(endpoints, pair, [tier, tiers.all()], usable, now)),
+        let picker = |usable| Picker {
+            cluster: &state.cluster,
+            endpoints,
+            usable,
+            now,
         };
-        let fallback = || {
-            let start = usize::try_from(random).unwrap_or(0) % tier.len().max(1);
-            let position = first_usable(tier, start, untried).unwrap_or(start);
-            tier.get(position).copied()
-        };
-        let index = index.or_else(fallback)?;
+        let is_other = |index| !tried.is_empty() && untried(index);
+        let is_available = |index: usize| !endpoints[index].is_ejected(now);
+        let conditions: [&dyn Fn(usize) -> bool; 3] = [&usable, &is_other, &is_available];
+        let index = conditions
+            .into_iter()
+            .find_map(|usable| picker(usable).pick(state.tiers.choose(usable, rng)?, rng))
+            // Panic mode: use any endpoint, so that a brief failure of all is not an outage.
+            .or_else(|| picker(&|_| true).pick(std::slice::from_ref(&state.tiers.all), rng))?;
         Some(EndpointLease::new(endpoints[index].clone(), now))
     }
 
@@ -225,13 +217,6 @@ impl<T> Balancer<T> {
         let found = state.endpoints.iter().find(|it| predicate(&it.endpoint))?;
         let is_healthy = found.endpoint.health == EndpointHealth::Healthy;
         (is_healthy && !found.is_ejected(now)).then(|| Arc::clone(found))
-    }
-
-    fn round_robin(&self, tier: &[usize], usable: impl Fn(usize) -> bool) -> Option<usize> {
-        let start = self.next_turn.fetch_add(1, Ordering::Relaxed);
-        (0..tier.len())
-            .map(|step| tier[start.wrapping_add(step) % tier.len()])
-            .find(|index| usable(*index))
     }
 
     /// Returns whether an endpoint exists that is not in `tried`.
@@ -313,31 +298,6 @@ fn contains<T>(tried: &[Arc<EndpointState<T>>], endpoint: &Arc<EndpointState<T>>
     tried.iter().any(|other| Arc::ptr_eq(other, endpoint))
 }
 
-/// Returns two random usable endpoints, which may be the same
-/// (Mitzenmacher, "The Power of Two Choices").
-fn two_choices(tier: &[usize], usable: impl Fn(usize) -> bool) -> Option<(usize, usize)> {
-    let count = tier.len();
-    if count == 0 {
-        return None;
-    }
-    let random = rand::random::<u64>();
-    let first = usize::try_from(random >> 32).unwrap_or(0) % count;
-    let first = first_usable(tier, first, &usable)?;
-    if count == 1 {
-        return Some((tier[first], tier[first]));
-    }
-    let step = 1 + usize::try_from(random & 0xffff_ffff).unwrap_or(0) % (count - 1);
-    let second = first_usable(tier, (first + step) % count, &usable)?;
-    Some((tier[first], tier[second]))
-}
-
-/// Returns the first usable position at or after `start`, wrapping around.
-fn first_usable(tier: &[usize], start: usize, usable: impl Fn(usize) -> bool) -> Option<usize> {
-    (0..tier.len())
-        .map(|step| (start + step) % tier.len())
-        .find(|position| usable(tier[*position]))
-}
-
 /// Returns the endpoints of the lowest failover rank, which are first.
 fn first_rank<T>(endpoints: &[Arc<EndpointState<T>>]) -> &[Arc<EndpointState<T>>] {
     let mut ranks = endpoints.chunk_by(|a, b| a.endpoint.rank == b.endpoint.rank);
@@ -355,36 +315,39 @@ impl<T> BalancerState<T> {
 
     /// Picks by `key` among the endpoints that a hash table omits for their rank.
     fn failover_pick(&self, key: u64, usable: impl Fn(usize) -> bool) -> Option<usize> {
-        let others = &self.tiers.all()[first_rank(&self.endpoints).len()..];
-        let start = usize::try_from(key).unwrap_or(0) % others.len().max(1);
-        first_usable(others, start, usable).map(|position| others[position])
+        let others = first_rank(&self.endpoints).len()..self.endpoints.len();
+        let start = others.start + usize::try_from(key).unwrap_or(0) % others.len().max(1);
+        let mut from_start = (start..others.end).chain(others.start..start);
+        from_start.find(|index| usable(*index))
     }
 
     fn new(
         cluster: Arc<Cluster>,
         source: Arc<Endpoints>,
         locality: &Locality,
-        previous: Option<&Self>,
+        update: Option<(&Self, Instant)>,
         make_data: impl Fn(&Endpoint) -> T,
     ) -> Self {
         // Per-endpoint data embeds these settings, so rebuild it if they change.
-        let previous = previous.filter(|previous| {
+        let update = update.filter(|(previous, _)| {
             previous.cluster.connect_timeout == cluster.connect_timeout
                 && previous.cluster.last_connect_timeout == cluster.last_connect_timeout
                 && previous.cluster.external == cluster.external
                 && previous.cluster.gateway_tls == cluster.gateway_tls
                 && previous.cluster.is_http2 == cluster.is_http2
         });
+        // The age of the first endpoints is unknown, and most are old.
+        let (previous, added) = update.unzip();
+        let history = previous.map_or_else(Arc::default, |previous| previous.history.clone());
         let known = previous.iter().flat_map(|previous| &previous.endpoints);
         let known: HashMap<_, _> = known.map(|state| (state.key(), state)).collect();
-        // The age of the first endpoints is unknown, and most are old.
-        let added = previous.map(|_| Instant::now());
         let state = |endpoint: &Endpoint| match known.get(&endpoint::key(endpoint)) {
             Some(known) => known.with_endpoint(endpoint, added),
             None => Arc::new(EndpointState::new(
                 endpoint.clone(),
                 make_data(endpoint),
                 added,
+                history.clone(),
             )),
         };
         let healthy = |endpoint: &&Endpoint| endpoint.health == EndpointHealth::Healthy;
@@ -406,7 +369,7 @@ impl<T> BalancerState<T> {
         Self {
             spans_meshes: eligible.iter().any(|state| state.endpoint.is_remote()),
             by_hash: pinnable.map(|state| state.hash).zip(0..).collect(),
-            last_added: eligible.iter().filter_map(|state| state.added).max(),
+            history,
             cluster,
             source,
             endpoints: eligible,

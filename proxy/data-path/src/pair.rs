@@ -450,7 +450,7 @@ pub(crate) fn client_snapshot(
         port: 80,
         connect_timeout: Duration::from_secs(5),
         last_connect_timeout: Duration::from_secs(5),
-        balancing: Balancing::PeakEwma,
+        balancing: Balancing::default(),
         outlier: None,
         limits: ClusterLimits::default(),
     };

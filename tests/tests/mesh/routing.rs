@@ -19,6 +19,7 @@ pub(crate) mod sessions;
 mod failing_replicas;
 mod from_linkerd;
 mod locality;
+mod open_connections;
 mod scale_up;
 pub(crate) mod timeouts;
 pub(crate) mod weights;

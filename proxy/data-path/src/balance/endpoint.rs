@@ -2,9 +2,10 @@
 
 use super::ejection::FailureRecord;
 use super::hashing::endpoint_hash;
-use super::history::EndpointHistory;
+use super::history::{ClusterHistory, EndpointHistory};
 use parking_lot::Mutex;
 use proxy_rules::snapshot::{Endpoint, MeshAddress, OutlierConfig};
+use std::mem::discriminant;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -49,6 +50,8 @@ pub(crate) struct EndpointState<T> {
 struct EndpointStats {
     in_flight: AtomicU32,
     history: Mutex<EndpointHistory>,
+    /// Always locked before `history`.
+    cluster: Arc<Mutex<ClusterHistory>>,
     record: Mutex<FailureRecord>,
     /// The end of the ejection, in nanoseconds after `start`.
     ejected_until: AtomicU64,
@@ -56,7 +59,12 @@ struct EndpointStats {
 }
 
 impl<T> EndpointState<T> {
-    pub(super) fn new(endpoint: Endpoint, data: T, added: Option<Instant>) -> Self {
+    pub(super) fn new(
+        endpoint: Endpoint,
+        data: T,
+        added: Option<Instant>,
+        cluster: Arc<Mutex<ClusterHistory>>,
+    ) -> Self {
         let start = Instant::now();
         Self {
             hash: endpoint_hash(&endpoint),
@@ -66,6 +74,7 @@ impl<T> EndpointState<T> {
             stats: Arc::new(EndpointStats {
                 in_flight: AtomicU32::new(0),
                 history: Mutex::default(),
+                cluster,
                 record: Mutex::default(),
                 ejected_until: AtomicU64::new(0),
                 start,
@@ -109,17 +118,34 @@ impl<T> EndpointState<T> {
         f64::from(self.endpoint.weight.max(1))
     }
 
-    /// Returns the requests in flight, divided by the weight.
-    pub(super) fn weighted_load(&self) -> f64 {
-        f64::from(self.stats.in_flight.load(Ordering::Relaxed)) / self.weight()
+    /// Returns the requests in flight.
+    pub(super) fn load(&self) -> f64 {
+        f64::from(self.stats.in_flight.load(Ordering::Relaxed))
     }
 
     pub(super) fn in_flight(&self) -> &AtomicU32 {
         &self.stats.in_flight
     }
 
-    pub(super) fn history(&self) -> parking_lot::MutexGuard<'_, EndpointHistory> {
-        self.stats.history.lock()
+    pub(super) fn read<R>(&self, read: impl FnOnce(&EndpointHistory, &ClusterHistory) -> R) -> R {
+        let cluster = self.stats.cluster.lock();
+        read(&self.stats.history.lock(), &cluster)
+    }
+
+    /// Changes the endpoint's history, and logs a change of its state.
+    pub(super) fn update<R>(
+        &self,
+        change: impl FnOnce(&mut EndpointHistory, &mut ClusterHistory) -> R,
+    ) -> R {
+        let mut cluster = self.stats.cluster.lock();
+        let mut history = self.stats.history.lock();
+        let before = discriminant(&history.avoidance);
+        let result = change(&mut history, &mut cluster);
+        if discriminant(&history.avoidance) != before {
+            let endpoint = self.endpoint.address;
+            tracing::debug!(%endpoint, state = ?history.avoidance, "the endpoint changed state");
+        }
+        result
     }
 
     /// Records an outcome and returns the end of the ejection that it causes.

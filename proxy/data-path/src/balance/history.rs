@@ -1,119 +1,199 @@
-//! The observations of one endpoint on which `peak_ewma` decides.
+//! Gathers the evidence against an endpoint, and drives its [`Avoidance`] and [`Credit`] by it.
 
-use super::failures::FailureRate;
-use super::latency::LatencyEstimate;
-use super::probe::ProbeSchedule;
-use std::time::Duration;
+use super::avoidance::{Avoidance, Fault, Turn};
+use super::credit::Credit;
+use super::latency::{PeakEwma, UsualLatency};
 use tokio::time::Instant;
 
-/// An endpoint hangs if this many consecutive requests are unanswered, and the first is late.
-const HANGING_REQUESTS: u32 = 3;
-/// A response that stays open for this long counts as a success, because it may never end.
-const ESTABLISHED_AFTER: Duration = Duration::from_secs(5);
-/// Quicker responses are recent enough to show an endpoint's present state.
-const OUTDATED_AFTER: Duration = Duration::from_secs(1);
+/// An endpoint fails if this many requests in a row do.
+const FAILURES_IN_A_ROW: u32 = 2;
+/// It is slow if this many responses in a row are late, and hangs if none of as many has come.
+const LATE_IN_A_ROW: u32 = 4;
+/// In any steady traffic, fewer than a third of the responses are late (Markov's inequality). The
+/// margin is for a busy host or a garbage collector.
+const LATE: Threshold = Threshold {
+    factor: 3.0,
+    margin: 0.2,
+};
+/// The endpoints queue if most responses take longer. That must show before requests time out.
+const DELAYED: Threshold = Threshold {
+    factor: 1.5,
+    margin: 0.02,
+};
+/// The weight of a response in the share of those that are delayed.
+const DELAYED_WEIGHT: f64 = 1.0 / 16.0;
 
-/// The meaning of an attempt for its endpoint.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    Success,
-    /// An error of the client or a policy, such as 404 or 403.
-    Rejected,
-    /// The endpoint is broken or overloaded.
-    Failure,
+/// A multiple of the usual latency, plus a margin in seconds.
+struct Threshold {
+    factor: f64,
+    margin: f64,
 }
 
-/// The number of responses that an endpoint had sent when a request began to wait.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct ResponseCount(u64);
+/// The observations of all endpoints of a cluster.
+#[derive(Debug, Default)]
+pub(super) struct ClusterHistory {
+    usual: UsualLatency,
+    delayed_share: f64,
+    /// The failures so far of endpoints that were not known to fail.
+    failures: u64,
+    skipped_at: Option<Instant>,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct EndpointHistory {
-    pub(super) latency: LatencyEstimate,
-    pub(super) probes: Option<ProbeSchedule>,
-    failures: FailureRate,
-    is_rejecting: bool,
-    responses: ResponseCount,
-    /// The requests since the last response. Older ones, such as long polls, are no sign of a hang.
-    unanswered: u32,
-    unanswered_since: Option<Instant>,
-    /// When the current run of failures began, if that was before a response's body.
-    pub(super) failing_since: Option<Instant>,
-    /// When the first good response after the last failure began.
-    recovering_since: Option<Instant>,
+    pub(super) avoidance: Avoidance,
+    pub(super) peak: PeakEwma,
+    credit: Credit,
+    usual: UsualLatency,
+    failures_in_a_row: u32,
+    late_in_a_row: u32,
+    responses: u64,
+    /// The number of open requests since the last response, and the start of the first. Older ones,
+    /// such as long polls, are no sign of a hang.
+    unanswered: Option<(u32, Instant)>,
 }
 
-/// An endpoint's state at the time of one pick.
+/// The part of the history that belongs to one request.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Assessment {
-    /// In seconds. `None` for a new endpoint.
-    pub(super) latency: Option<f64>,
-    /// The age in seconds of the first unanswered request, or zero.
-    pub(super) waited: f64,
-    /// Whether it is much slower than it usually is.
-    pub(super) is_degraded: bool,
-    /// Whether its last outcome was [`Verdict::Rejected`].
-    pub(super) is_rejecting: bool,
-    pub(super) failures: FailureRate,
+pub(super) struct Trial {
+    pub(super) started: Instant,
+    /// The endpoint's number of responses at that time.
+    responses: u64,
+    /// The turns that were skipped before this request.
+    skipped: u64,
+    /// The run of failures that its good response head has ended. A failed body continues it.
+    ended_run: u32,
 }
 
 impl EndpointHistory {
-    pub(super) fn assess(&mut self, now: Instant) -> Assessment {
-        if self
-            .recovering_since
-            .is_some_and(|since| now - since >= ESTABLISHED_AFTER)
+    pub(super) fn on_turn(&mut self, cluster: &ClusterHistory, now: Instant) -> Turn {
+        if self.hangs(cluster, now) {
+            self.avoidance.on_fault(Fault::Hangs, now);
+        }
+        match self.avoidance.on_turn(now) {
+            Turn::Skip if !self.loses_turns(cluster, now) => Turn::Probe,
+            turn => turn,
+        }
+    }
+
+    /// A hanging endpoint needs no credit, because its requests may never end to repay it.
+    pub(super) fn loses_turns(&self, cluster: &ClusterHistory, now: Instant) -> bool {
+        self.avoidance.fault().is_some()
+            && (self.credit.covers_skip(cluster.failures) || self.hangs(cluster, now))
+    }
+
+    pub(super) fn can_take_more(&self, cluster: &ClusterHistory) -> bool {
+        self.avoidance.fault().is_none() && cluster.delayed_share < 0.5
+    }
+
+    pub(super) fn on_skip(&mut self, cluster: &mut ClusterHistory, now: Instant) {
+        cluster.skipped_at = Some(now);
+        self.credit.on_skip();
+    }
+
+    pub(super) fn start_waiting(&mut self, cluster: &ClusterHistory, now: Instant) -> Trial {
+        let trial = Trial {
+            started: now,
+            responses: self.responses,
+            skipped: self.credit.settle(cluster.failures),
+            ended_run: 0,
+        };
+        self.resume_waiting(trial, now)
+    }
+
+    pub(super) fn resume_waiting(&mut self, mut trial: Trial, now: Instant) -> Trial {
+        self.unanswered.get_or_insert((0, now)).0 += 1;
+        trial.started = now;
+        trial.responses = self.responses;
+        trial
+    }
+
+    /// Stops counting a request as unanswered, unless a response has ended the count meanwhile.
+    pub(super) fn stop_waiting(&mut self, trial: Trial) {
+        if trial.responses == self.responses
+            && let Some((count, since)) = self.unanswered
         {
-            self.record(Verdict::Success);
-        }
-        let waited = self
-            .unanswered_since
-            .map_or(0.0, |since| (now - since).as_secs_f64());
-        let is_hanging = self.unanswered >= HANGING_REQUESTS && self.latency.is_late(waited);
-        Assessment {
-            latency: self.latency.recent(),
-            waited,
-            is_degraded: is_hanging || self.latency.is_mostly_late(),
-            is_rejecting: self.is_rejecting,
-            failures: self.failures,
+            self.unanswered = (count > 1).then(|| (count - 1, since));
         }
     }
 
-    pub(super) fn start_waiting(&mut self, now: Instant) -> ResponseCount {
-        self.unanswered += 1;
-        self.unanswered_since.get_or_insert(now);
-        self.responses
+    /// Records a response head that is no failure.
+    pub(super) fn on_response(&mut self, mut trial: Trial) -> Trial {
+        self.responses += 1;
+        self.unanswered = None;
+        trial.ended_run = std::mem::take(&mut self.failures_in_a_row);
+        trial
     }
 
-    pub(super) fn is_silent_since(&self, started: ResponseCount) -> bool {
-        started == self.responses
+    /// Records the latency of such a response.
+    pub(super) fn on_latency(&mut self, trial: Trial, cluster: &mut ClusterHistory, now: Instant) {
+        let seconds = (now - trial.started).as_secs_f64();
+        let has_past = self.usual.updated_at.is_some();
+        cluster.count_delay(has_past && self.exceeds(DELAYED, seconds, cluster));
+        if has_past && self.exceeds(LATE, seconds, cluster) {
+            self.late_in_a_row = self.late_in_a_row.saturating_add(1);
+            if self.late_in_a_row >= LATE_IN_A_ROW {
+                self.avoidance.on_fault(Fault::Slow, now);
+            }
+        } else {
+            self.late_in_a_row = 0;
+            self.avoidance.on_good_response(trial.started);
+        }
+
+        self.usual.add(seconds, cluster.skipped_at, now);
+        cluster.usual.add(seconds, cluster.skipped_at, now);
+        self.peak.add(seconds, now);
     }
 
-    /// Undoes [`Self::start_waiting`], for a request that has no response.
-    pub(super) fn stop_waiting(&mut self, started: ResponseCount) {
-        if self.is_silent_since(started) {
-            self.unanswered -= 1;
-            self.unanswered_since.take_if(|_| self.unanswered == 0);
+    pub(super) fn on_failure(&mut self, trial: Trial, cluster: &mut ClusterHistory, now: Instant) {
+        self.credit.repay(trial.skipped);
+        self.failures_in_a_row = self
+            .failures_in_a_row
+            .max(trial.ended_run)
+            .saturating_add(1);
+        cluster.failures += u64::from(self.failures_in_a_row <= FAILURES_IN_A_ROW);
+        if self.failures_in_a_row >= FAILURES_IN_A_ROW {
+            self.avoidance.on_fault(Fault::Fails, now);
         }
     }
 
-    /// Returns whether a long request began before the current failures, and so shows no recovery.
-    pub(super) fn is_outdated(&self, started: Instant, now: Instant) -> bool {
-        self.failing_since.is_some_and(|since| started < since) && now - started > OUTDATED_AFTER
-    }
-
-    /// Records the start of a response that is not a failure.
-    pub(super) fn record_response(&mut self, now: Instant) {
-        self.responses.0 += 1;
-        (self.unanswered, self.unanswered_since) = (0, None);
-        if self.failures.is_failing() {
-            self.recovering_since.get_or_insert(now);
+    /// Records that the client gave up. That is a timeout if it waited for longer than usual.
+    pub(super) fn on_cancelled(
+        &mut self,
+        trial: Trial,
+        cluster: &mut ClusterHistory,
+        now: Instant,
+    ) {
+        self.stop_waiting(trial);
+        if (now - trial.started).as_secs_f64() > self.usual(cluster) {
+            if self.avoidance.fault().is_none() {
+                cluster.count_delay(true);
+            }
+            self.on_failure(trial, cluster, now);
         }
     }
 
-    pub(super) fn record(&mut self, verdict: Verdict) {
-        self.recovering_since = None;
-        self.failing_since.take_if(|_| verdict != Verdict::Failure);
-        self.is_rejecting = verdict == Verdict::Rejected;
-        self.failures.add(verdict == Verdict::Failure);
+    fn hangs(&self, cluster: &ClusterHistory, now: Instant) -> bool {
+        // Before any endpoint has responded, all requests may be long ones.
+        self.unanswered.is_some_and(|(count, since)| {
+            count >= LATE_IN_A_ROW
+                && cluster.usual.updated_at.is_some()
+                && self.exceeds(LATE, (now - since).as_secs_f64(), cluster)
+        })
+    }
+
+    fn exceeds(&self, threshold: Threshold, seconds: f64, cluster: &ClusterHistory) -> bool {
+        seconds > threshold.factor * self.usual(cluster) + threshold.margin
+    }
+
+    /// An endpoint is slow only if it is slower than it was, and than the others are.
+    fn usual(&self, cluster: &ClusterHistory) -> f64 {
+        self.usual.mean.max(cluster.usual.mean)
+    }
+}
+
+impl ClusterHistory {
+    fn count_delay(&mut self, is_delayed: bool) {
+        self.delayed_share += DELAYED_WEIGHT * (f64::from(is_delayed) - self.delayed_share);
     }
 }

@@ -1,11 +1,22 @@
 //! One request or connection at its endpoint, which feeds the endpoint's history.
 
 use super::EndpointState;
-use super::history::{ResponseCount, Verdict};
+use super::history::Trial;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::time::Instant;
+
+/// The meaning of an attempt for its endpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// The application has handled the request, even if it has rejected it.
+    Success,
+    /// The endpoint is broken or overloaded.
+    Failure,
+    /// The outcome does not depend on the endpoint, as with a policy's denial.
+    NoEvidence,
+}
 
 /// A picked endpoint, which counts as one request in flight until this is dropped.
 #[derive(Debug)]
@@ -17,22 +28,19 @@ pub(crate) struct EndpointLease<T> {
 
 #[derive(Debug, Clone, Copy)]
 enum Phase {
-    AwaitsEndpoint {
-        since: Instant,
-        responses: ResponseCount,
-    },
-    AwaitsClient,
+    AwaitsEndpoint(Trial),
+    AwaitsClient(Trial),
     /// The response has begun well, and may still fail.
-    Responding,
+    Responding(Trial),
     /// Nothing more is recorded.
     Done,
 }
 
 impl<T> EndpointLease<T> {
-    /// Creates a lease for a request or connection that starts at `since`.
-    pub(super) fn new(state: Arc<EndpointState<T>>, since: Instant) -> Self {
-        let responses = state.history().start_waiting(since);
-        Self::in_phase(state, Phase::AwaitsEndpoint { since, responses })
+    /// Creates a lease for a request or connection that starts at `now`.
+    pub(super) fn new(state: Arc<EndpointState<T>>, now: Instant) -> Self {
+        let trial = state.update(|history, all| history.start_waiting(all, now));
+        Self::in_phase(state, Phase::AwaitsEndpoint(trial))
     }
 
     /// Creates a lease for an endpoint that the client's session demands. It counts only as load,
@@ -43,104 +51,80 @@ impl<T> EndpointLease<T> {
 
     fn in_phase(state: Arc<EndpointState<T>>, phase: Phase) -> Self {
         state.in_flight().fetch_add(1, Ordering::Relaxed);
-        Self {
-            state,
-            phase: Mutex::new(phase),
-        }
+        let phase = Mutex::new(phase);
+        Self { state, phase }
     }
 
     /// Excludes the connect time from the latency, because later requests do not pay it.
     pub(crate) fn record_connected(&self, now: Instant) {
-        if let Phase::AwaitsEndpoint { since, .. } = &mut *self.phase.lock() {
-            *since = now;
+        if let Phase::AwaitsEndpoint(trial) = &mut *self.phase.lock() {
+            trial.started = now;
         }
     }
 
     /// Stops the clock while the request waits for more of its body, and restarts it afterwards.
-    pub(crate) fn set_awaits_client(&self, awaits_client: bool) {
+    pub(crate) fn set_awaits_client(&self, awaits_client: bool, now: Instant) {
         let mut phase = self.phase.lock();
         match *phase {
-            Phase::AwaitsEndpoint { responses, .. } if awaits_client => {
-                self.state.history().stop_waiting(responses);
-                *phase = Phase::AwaitsClient;
+            Phase::AwaitsEndpoint(trial) if awaits_client => {
+                self.state.update(|history, _| history.stop_waiting(trial));
+                *phase = Phase::AwaitsClient(trial);
             }
-            Phase::AwaitsClient if !awaits_client => {
-                let since = Instant::now();
-                let responses = self.state.history().start_waiting(since);
-                *phase = Phase::AwaitsEndpoint { since, responses };
+            Phase::AwaitsClient(trial) if !awaits_client => {
+                let trial = self
+                    .state
+                    .update(|history, _| history.resume_waiting(trial, now));
+                *phase = Phase::AwaitsEndpoint(trial);
             }
             _ => {}
         }
     }
 
-    /// Records a response's head, or the lack of one. A success awaits [`Self::record_end`].
+    /// Records a response's head or the lack of one. A success can be followed by a failed body.
     pub(crate) fn record(&self, verdict: Verdict, now: Instant) {
-        let (mut phase, mut history) = (self.phase.lock(), self.state.history());
-        match *phase {
-            Phase::AwaitsEndpoint { since, responses } if verdict == Verdict::Failure => {
-                history.failing_since.get_or_insert(now);
-                history.stop_waiting(responses);
-                history
-                    .latency
-                    .add_lower_bound((now - since).as_secs_f64(), now);
+        let mut phase = self.phase.lock();
+        *phase = self.state.update(|history, all| match (*phase, verdict) {
+            (Phase::Done, _) => Phase::Done,
+            (Phase::AwaitsEndpoint(trial), Verdict::Success) => {
+                history.on_latency(trial, all, now);
+                Phase::Responding(history.on_response(trial))
             }
-            Phase::AwaitsEndpoint { since, responses } if history.is_outdated(since, now) => {
-                history.stop_waiting(responses);
-                *phase = Phase::Done;
-                return;
+            // A response before the end of the request has no latency.
+            (Phase::AwaitsClient(trial), Verdict::Success) => {
+                history.avoidance.on_good_response(trial.started);
+                Phase::Responding(history.on_response(trial))
             }
-            Phase::AwaitsEndpoint { since, .. } => {
-                history.latency.add((now - since).as_secs_f64(), now)
+            (
+                Phase::AwaitsEndpoint(trial)
+                | Phase::AwaitsClient(trial)
+                | Phase::Responding(trial),
+                _,
+            ) => {
+                if let Phase::AwaitsEndpoint(_) = *phase {
+                    history.stop_waiting(trial);
+                }
+                if verdict == Verdict::Failure {
+                    history.on_failure(trial, all, now);
+                }
+                Phase::Done
             }
-            Phase::AwaitsClient => {}
-            Phase::Responding | Phase::Done => return,
-        }
-        if verdict != Verdict::Failure {
-            history.record_response(now);
-        }
-        *phase = if verdict == Verdict::Success {
-            Phase::Responding
-        } else {
-            history.record(verdict);
-            Phase::Done
-        };
+        });
     }
 
-    /// Records how a response that began well has ended.
-    pub(crate) fn record_end(&self, verdict: Verdict) {
-        match std::mem::replace(&mut *self.phase.lock(), Phase::Done) {
-            Phase::Responding => self.state.history().record(verdict),
-            Phase::AwaitsEndpoint { responses, .. } => self.state.history().stop_waiting(responses),
-            Phase::AwaitsClient | Phase::Done => {}
-        }
-    }
-
-    /// Records nothing, because the lack of a response does not reflect on the endpoint.
-    pub(crate) fn skip_recording(&self) {
-        self.record_end(Verdict::Rejected);
-    }
-
-    /// Records that the client gave up. That is the endpoint's failure if a response was overdue,
-    /// and no other request got one meanwhile.
+    /// Records that the client gave up.
     pub(super) fn record_cancelled(&self, now: Instant) {
         let phase = std::mem::replace(&mut *self.phase.lock(), Phase::Done);
-        if let Phase::AwaitsEndpoint { since, responses } = phase {
-            let mut history = self.state.history();
-            history.stop_waiting(responses);
-            let waited = (now - since).as_secs_f64();
-            if history.latency.add_lower_bound(waited, now) && history.is_silent_since(responses) {
-                history.record(Verdict::Failure);
-            }
+        if let Phase::AwaitsEndpoint(trial) = phase {
+            self.state
+                .update(|history, all| history.on_cancelled(trial, all, now));
         }
     }
 }
 
 impl<T> Drop for EndpointLease<T> {
     fn drop(&mut self) {
-        match self.phase.get_mut() {
-            Phase::AwaitsEndpoint { .. } => self.record_cancelled(Instant::now()),
-            Phase::Responding => self.record_end(Verdict::Success),
-            Phase::AwaitsClient | Phase::Done => {}
+        if let Phase::AwaitsEndpoint(_) = self.phase.get_mut() {
+            self.record_cancelled(Instant::now());
         }
         self.state.in_flight().fetch_sub(1, Ordering::Relaxed);
     }

@@ -1,8 +1,8 @@
 //! Load balancer tests without IO: endpoints and outcomes in, picks out.
 #![allow(clippy::unwrap_used)]
 
-mod incidents;
 mod meshes;
+mod simulation;
 
 use super::*;
 use proxy_rules::snapshot::{ClusterLimits, HashKey, OutlierConfig, RetryBudget};
@@ -73,12 +73,21 @@ fn balancer(balancing: Balancing, source: Arc<Endpoints>) -> Balancer<()> {
     )
 }
 
+fn pick<T>(
+    balancer: &Balancer<T>,
+    now: Instant,
+    key: u64,
+    tried: &[Arc<EndpointState<T>>],
+) -> EndpointLease<T> {
+    balancer.pick(now, key, tried, &mut rand::rng()).unwrap()
+}
+
 /// Counts the picks of each port in `count` requests that finish immediately.
 fn pick_counts<T>(balancer: &Balancer<T>, count: u64, now: Instant) -> HashMap<u16, u64> {
     let mut picked = HashMap::new();
     for key in 0..count {
-        let lease = balancer.pick(now, hash(&key.to_le_bytes()), &[]).unwrap();
-        lease.skip_recording();
+        let lease = pick(balancer, now, hash(&key.to_le_bytes()), &[]);
+        lease.record(Verdict::NoEvidence, now);
         *picked
             .entry(lease.state.endpoint.address.port())
             .or_default() += 1;
@@ -98,7 +107,7 @@ fn a_new_endpoint_gets_a_rising_share_during_its_slow_start() {
             ..cluster(balancing.clone())
         });
         let balancer = balancer(balancing, n_endpoints(3));
-        balancer.refresh(&cluster, &n_endpoints(4), |_| ());
+        balancer.refresh(&cluster, &n_endpoints(4), Instant::now(), |_| ());
         let now = Instant::now();
         let check = |age: u32, expected: std::ops::Range<u64>| {
             let counts = pick_counts(&balancer, 20_000, now + age * SECOND);
@@ -113,7 +122,12 @@ fn a_new_endpoint_gets_a_rising_share_during_its_slow_start() {
         check(500, 2_100..2_900);
         check(1_000, 4_500..5_500);
         // Without a warm endpoint, the new ones share all traffic.
-        balancer.refresh(&cluster, &endpoints(vec![endpoint(4), endpoint(5)]), |_| ());
+        balancer.refresh(
+            &cluster,
+            &endpoints(vec![endpoint(4), endpoint(5)]),
+            Instant::now(),
+            |_| (),
+        );
         let counts = pick_counts(&balancer, 2_000, now + 50 * SECOND);
         assert!(counts[&4].abs_diff(counts[&5]) < 300, "{counts:?}");
     }
@@ -128,19 +142,19 @@ fn a_session_lasts_until_its_endpoint_goes_or_it_expires() {
     });
     let (affinities, now) = (Affinities::default(), Instant::now());
     // Each pick is that of another worker.
-    let pick = |source, seconds: u32| {
+    let count = |source, seconds: u32| {
         let worker = balancer(balancing.clone(), n_endpoints(1));
         let worker = worker.with_affinities(affinities.clone());
-        worker.refresh(&cluster, &source, |_| ());
+        worker.refresh(&cluster, &source, Instant::now(), |_| ());
         pick_counts(&worker, 200, now + seconds * SECOND)
     };
-    let first = pick(n_endpoints(2), 0);
-    assert_eq!(pick(n_endpoints(6), 9), first);
-    assert_eq!(pick(n_endpoints(6), 18), first);
-    let moved = pick(endpoints((2..=6).map(endpoint).collect()), 18);
+    let first = count(n_endpoints(2), 0);
+    assert_eq!(count(n_endpoints(6), 9), first);
+    assert_eq!(count(n_endpoints(6), 18), first);
+    let moved = count(endpoints((2..=6).map(endpoint).collect()), 18);
     assert!(moved[&2] >= first[&2] && moved.len() == 5, "{moved:?}");
-    assert_eq!(pick(n_endpoints(6), 18), moved);
-    assert_eq!(pick(n_endpoints(6), 28).len(), 6);
+    assert_eq!(count(n_endpoints(6), 18), moved);
+    assert_eq!(count(n_endpoints(6), 28).len(), 6);
 }
 
 fn fail(balancer: &Balancer<()>, port: u16, outcome: AttemptOutcome, times: usize, now: Instant) {
@@ -190,126 +204,120 @@ fn host_is_hashed_from_the_authority_or_the_header() {
 }
 
 #[test]
-fn slow_endpoint_gets_fewer_requests() {
-    let balancer = balancer(Balancing::PeakEwma, n_endpoints(2));
+fn turns_follow_the_weights_in_a_changing_order() {
+    let weighted = |number: u16| Endpoint {
+        weight: number.into(),
+        ..endpoint(number)
+    };
     let now = Instant::now();
-    for _ in 0..50 {
-        let lease = balancer.pick(now, 0, &[]).unwrap();
-        let slow = lease.state.endpoint.address.port() == 1;
-        lease.record(
-            Verdict::Success,
-            now + if slow { SECOND } else { SECOND / 1_000 },
-        );
+    let uneven = balancer(
+        Balancing::RoundRobin,
+        endpoints([1, 2, 7].map(weighted).into()),
+    );
+    let counts = pick_counts(&uneven, 1_000, now);
+    for (port, count) in &counts {
+        assert!(count.abs_diff(100 * u64::from(*port)) <= 2, "{counts:?}");
     }
-    let picked = pick_counts(&balancer, 1_000, now + SECOND / 2);
-    assert!(picked.get(&1).copied().unwrap_or(0) < 10, "{picked:?}");
+
+    // Every second request could be a heavy one.
+    let even = balancer(Balancing::RoundRobin, n_endpoints(2));
+    let mut firsts = HashSet::new();
+    for _ in 0..500 {
+        let round = [(); 2].map(|()| pick_port(&even, now, Verdict::Success));
+        assert_ne!(round[0], round[1]);
+        firsts.insert(round[0]);
+    }
+    assert_eq!(firsts.len(), 2);
 }
 
-/// Counts the picks of each port in `count` sequential requests, with latencies from `latency`.
-fn sequential_picks(
-    balancer: &Balancer<()>,
-    count: u32,
-    mut now: Instant,
-    latency: impl Fn(u16) -> Duration,
-) -> HashMap<u16, u32> {
-    let mut picked = HashMap::new();
-    for _ in 0..count {
-        let lease = balancer.pick(now, 0, &[]).unwrap();
-        let port = lease.state.endpoint.address.port();
-        now += latency(port);
-        lease.record(Verdict::Success, now);
-        *picked.entry(port).or_default() += 1;
+fn pick_port(balancer: &Balancer<()>, now: Instant, verdict: Verdict) -> u16 {
+    let lease = pick(balancer, now, 0, &[]);
+    lease.record(verdict, now);
+    lease.state.endpoint.address.port()
+}
+
+/// Fails the requests of one endpoint until it is avoided.
+fn make_avoided(balancer: &Balancer<()>, port: u16, now: Instant) {
+    let state = balancer.state.load();
+    let mut endpoints = state.endpoints.iter();
+    let endpoint = endpoints
+        .find(|it| it.endpoint.address.port() == port)
+        .unwrap();
+    for _ in 0..2 {
+        EndpointLease::new(endpoint.clone(), now).record(Verdict::Failure, now);
     }
-    picked
 }
 
 #[test]
-fn hung_endpoint_does_not_look_fast() {
-    let balancer = balancer(Balancing::PeakEwma, n_endpoints(2));
-    let start = Instant::now() - SECOND;
-    sequential_picks(&balancer, 40, start, |_| SECOND / 200);
-    let others = &balancer.state.load().endpoints[1..];
-    let hanging = [(); 5].map(|()| balancer.pick(start, 0, others).unwrap());
-    // The callers cancel after one second.
-    drop(hanging);
-    let picked = pick_counts(&balancer, 1_000, Instant::now());
-    assert!(picked.get(&1).copied().unwrap_or(0) < 10, "{picked:?}");
-}
-
-#[test]
-fn similar_endpoints_share_sequential_requests_evenly() {
-    let balancer = balancer(Balancing::PeakEwma, n_endpoints(3));
-    let latency = |port: u16| Duration::from_millis(u64::from(9 + port));
-    let picked = sequential_picks(&balancer, 900, Instant::now(), latency);
+fn skipped_turns_are_spread_over_all_other_endpoints() {
+    let balancer = balancer(Balancing::RoundRobin, n_endpoints(5));
+    let now = Instant::now();
+    make_avoided(&balancer, 1, now);
+    let counts = pick_counts(&balancer, 400, now);
     assert!(
-        picked.len() == 3 && picked.values().all(|count| *count > 200),
-        "{picked:?}"
+        (2..=5).all(|port| (99..=101).contains(&counts[&port])),
+        "{counts:?}"
     );
 }
 
 #[test]
-fn slow_first_response_is_soon_forgotten() {
-    let balancer = balancer(Balancing::PeakEwma, n_endpoints(3));
+fn traffic_leaves_a_tier_without_a_working_endpoint_but_not_its_mesh() {
+    let placed = |number, priority, rank| Endpoint {
+        priority,
+        rank,
+        ..endpoint(number)
+    };
+    let source = endpoints(vec![placed(1, 0, 0), placed(2, 1, 0), placed(3, 0, 1)]);
+    let balancer = balancer(Balancing::RoundRobin, source);
     let now = Instant::now();
-    let slow = |port: u16| Duration::from_millis(if port == 1 { 300 } else { 10 });
-    // Random picks could skip an endpoint for a long time, so exclude those already tried.
-    let mut tried = Vec::new();
-    for _ in 0..3 {
-        let lease = balancer.pick(now, 0, &tried).unwrap();
-        tried.push(lease.state.clone());
-        lease.record(
-            Verdict::Success,
-            now + slow(lease.state.endpoint.address.port()),
-        );
-    }
-    let ports: HashSet<u16> = tried
-        .iter()
-        .map(|state| state.endpoint.address.port())
-        .collect();
-    assert_eq!(ports.len(), 3, "each is tried once");
-    let latency = |_| Duration::from_millis(10);
-    let picked = sequential_picks(&balancer, 1_000, now + SECOND / 2, latency);
-    assert!(
-        picked.get(&1).is_some_and(|count| *count > 100),
-        "{picked:?}"
-    );
+    make_avoided(&balancer, 1, now);
+    let counts = pick_counts(&balancer, 100, now);
+    assert!(counts[&2] > 95 && counts[&1] > 0, "{counts:?}");
+    make_avoided(&balancer, 2, now);
+    let counts = pick_counts(&balancer, 100, now);
+    assert!(counts[&1] > 90 && !counts.contains_key(&3), "{counts:?}");
 }
 
 #[test]
 fn connect_time_does_not_count_as_latency() {
     let balancer = balancer(Balancing::PeakEwma, n_endpoints(1));
     let now = Instant::now();
-    let lease = balancer.pick(now, 0, &[]).unwrap();
+    let end = now + SECOND + SECOND / 100;
+    let lease = pick(&balancer, now, 0, &[]);
     lease.record_connected(now + SECOND);
-    lease.record(Verdict::Success, now + SECOND + SECOND / 100);
-    let state = lease.state.clone();
-    drop(lease);
-    assert!((0.009..0.011).contains(&state.history().latency.recent().unwrap()));
+    lease.record(Verdict::Success, end);
+    let latency = lease.state.read(|history, _| history.peak.get(end));
+    assert!((0.009..0.011).contains(&latency.unwrap()));
 }
 
 #[test]
-fn slow_uploads_and_pinned_requests_do_not_count_against_an_endpoint() {
-    let (balancer, now) = (
-        balancer(Balancing::PeakEwma, n_endpoints(1)),
-        Instant::now(),
+fn slow_uploads_denials_and_pinned_requests_are_no_evidence() {
+    let balancer = balancer(Balancing::RoundRobin, n_endpoints(1));
+    let now = Instant::now();
+    let later = now + 60 * SECOND;
+    pick_port(&balancer, now, Verdict::Success);
+    let uploads = [(); 8].map(|()| pick(&balancer, now, 0, &[]));
+    for upload in &uploads {
+        upload.set_awaits_client(true, now);
+    }
+    for upload in &uploads {
+        pick_port(&balancer, later, Verdict::NoEvidence);
+        upload.record_cancelled(later);
+        EndpointLease::pinned(upload.state.clone()).record(Verdict::Failure, later);
+    }
+    assert_eq!(
+        uploads[0]
+            .state
+            .read(|history, _| history.avoidance.fault()),
+        None
     );
-    let upload = balancer.pick(now, 0, &[]).unwrap();
-    let assess = || upload.state.history().assess(now + SECOND);
-    assert_eq!(assess().waited, 1.0);
-    upload.set_awaits_client(true);
-    assert_eq!(assess().waited, 0.0);
-    upload.record_cancelled(now + SECOND);
-    EndpointLease::pinned(upload.state.clone()).record(Verdict::Failure, now);
-    assert!(!assess().failures.is_failing());
 }
 
 #[test]
 fn busy_endpoint_gets_fewer_requests() {
     let balancer = balancer(Balancing::LeastRequest, n_endpoints(2));
     let now = Instant::now();
-    let leases: Vec<_> = (0..10)
-        .map(|_| balancer.pick(now, 0, &[]).unwrap())
-        .collect();
+    let leases: Vec<_> = (0..10).map(|_| pick(&balancer, now, 0, &[])).collect();
     let first = leases
         .iter()
         .filter(|lease| lease.state.endpoint.address.port() == 1)
@@ -327,6 +335,7 @@ fn endpoint_statistics_survive_a_snapshot_update() {
     balancer.refresh(
         &Arc::new(cluster(Balancing::PeakEwma)),
         &endpoints(changed),
+        Instant::now(),
         |_| (),
     );
     let picked = pick_counts(&balancer, 300, now);
@@ -341,12 +350,17 @@ fn connect_timeout_change_rebuilds_endpoint_data() {
     let (mut cluster, source) = (cluster(Balancing::PeakEwma), n_endpoints(1));
     let (first, locality) = (Arc::new(cluster.clone()), Locality::default());
     let balancer = Balancer::new(first, source.clone(), locality, Arc::default(), |_| "first");
-    let data = || *balancer.pick(Instant::now(), 0, &[]).unwrap().state.data;
+    let data = || *pick(&balancer, Instant::now(), 0, &[]).state.data;
     cluster.outlier = None;
-    balancer.refresh(&Arc::new(cluster.clone()), &source, |_| "second");
+    balancer.refresh(
+        &Arc::new(cluster.clone()),
+        &source,
+        Instant::now(),
+        |_| "second",
+    );
     assert_eq!(data(), "first");
     cluster.connect_timeout = 2 * SECOND;
-    balancer.refresh(&Arc::new(cluster), &source, |_| "third");
+    balancer.refresh(&Arc::new(cluster), &source, Instant::now(), |_| "third");
     assert_eq!(data(), "third");
 }
 
@@ -403,7 +417,10 @@ fn unhealthy_endpoints_are_used_only_if_all_are_unhealthy() {
     let all = balancer(Balancing::PeakEwma, endpoints(vec![unhealthy]));
     assert_eq!(pick_counts(&all, 5, Instant::now()).len(), 1);
     let none = balancer(Balancing::PeakEwma, endpoints(vec![]));
-    assert!(none.pick(Instant::now(), 0, &[]).is_none());
+    assert!(
+        none.pick(Instant::now(), 0, &[], &mut rand::rng())
+            .is_none()
+    );
 }
 
 #[test]
@@ -417,9 +434,7 @@ fn keys_are_sticky_and_few_move_when_an_endpoint_is_removed() {
             balancer(balancing.clone(), n_endpoints(4)),
         );
         let port = |balancer: &Balancer<()>, key: u64| {
-            let lease = balancer
-                .pick(Instant::now(), hash(&key.to_le_bytes()), &[])
-                .unwrap();
+            let lease = pick(balancer, Instant::now(), hash(&key.to_le_bytes()), &[]);
             lease.state.endpoint.address.port()
         };
         let before: Vec<_> = (0..1_000).map(|key| port(&five, key)).collect();
@@ -454,8 +469,8 @@ fn workloads_at_one_address_hash_separately() {
         let source = endpoints((1..=3).map(at_one_address).collect());
         let balancer = balancer(balancing, source);
         let workload = |key: u64| {
-            let lease = balancer.pick(Instant::now(), hash(&key.to_le_bytes()), &[]);
-            lease.unwrap().state.endpoint.workload.clone()
+            let lease = pick(&balancer, Instant::now(), hash(&key.to_le_bytes()), &[]);
+            lease.state.endpoint.workload.clone()
         };
         let workloads: std::collections::HashSet<_> = (0..100).map(workload).collect();
         assert_eq!(workloads.len(), 3);
@@ -463,32 +478,32 @@ fn workloads_at_one_address_hash_separately() {
 }
 
 #[test]
-fn local_zone_is_preferred_and_spills_over_as_it_shrinks() {
-    let zone_locality = |zone: &str| Locality {
-        region: "r".into(),
+fn the_local_region_is_preferred_in_all_its_zones_and_spills_over_as_it_shrinks() {
+    let locality = |region: &str, zone: &str| Locality {
+        region: region.into(),
         zone: zone.into(),
     };
-    let endpoint_at = |number: u16, zone: &str| Endpoint {
-        locality: zone_locality(zone),
+    let endpoint_at = |number: u16, region: &str, zone: &str| Endpoint {
+        locality: locality(region, zone),
         ..endpoint(number)
     };
     let source = endpoints(vec![
-        endpoint_at(1, "a"),
-        endpoint_at(2, "a"),
-        endpoint_at(3, "b"),
-        endpoint_at(4, "b"),
+        endpoint_at(1, "eu", "a"),
+        endpoint_at(2, "eu", "b"),
+        endpoint_at(3, "us", "a"),
+        endpoint_at(4, "us", "b"),
     ]);
     let cluster = Arc::new(cluster(Balancing::RoundRobin));
-    let balancer = Balancer::new(cluster, source, zone_locality("a"), Arc::default(), |_| ());
+    let balancer = Balancer::new(cluster, source, locality("eu", "a"), Arc::default(), |_| ());
     let now = Instant::now();
     let picked = pick_counts(&balancer, 1_000, now);
-    assert!(picked.keys().all(|port| *port <= 2), "{picked:?}");
+    assert_eq!(picked, HashMap::from([(1, 500), (2, 500)]));
     fail(&balancer, 1, AttemptOutcome::ServerError, 3, now);
     let picked = pick_counts(&balancer, 1_000, now);
     let near = picked[&2];
     assert!(
         (600..800).contains(&near),
-        "a half-healthy zone should take 70 %: {picked:?}"
+        "a half-healthy region should take 70 %: {picked:?}"
     );
     fail(&balancer, 2, AttemptOutcome::ServerError, 3, now);
     let picked = pick_counts(&balancer, 1_000, now);
@@ -522,10 +537,8 @@ fn retry_picks_another_endpoint() {
     let balancer = balancer(Balancing::PeakEwma, n_endpoints(2));
     let now = Instant::now();
     for _ in 0..20 {
-        let first = balancer.pick(now, 0, &[]).unwrap();
-        let second = balancer
-            .pick(now, 0, std::slice::from_ref(&first.state))
-            .unwrap();
+        let first = pick(&balancer, now, 0, &[]);
+        let second = pick(&balancer, now, 0, std::slice::from_ref(&first.state));
         assert!(!Arc::ptr_eq(&first.state, &second.state));
     }
 }
@@ -541,9 +554,9 @@ fn retry_goes_to_a_farther_tier_once_the_nearest_is_tried() {
         endpoints(vec![endpoint_at(1, 0), endpoint_at(2, 1)]),
     );
     let now = Instant::now();
-    let near = balancer.pick(now, 0, &[]).unwrap();
+    let near = pick(&balancer, now, 0, &[]);
     let tried = std::slice::from_ref(&near.state);
-    let far = balancer.pick(now, 0, tried).unwrap();
+    let far = pick(&balancer, now, 0, tried);
     assert_eq!(far.state.endpoint.address.port(), 2);
 }
 
@@ -564,9 +577,9 @@ fn retry_prefers_an_ejected_endpoint_to_the_one_that_failed() {
         fail(&balancer, 2, AttemptOutcome::ServerError, 3, now);
         for key in 0..20 {
             let key = hash(&[key]);
-            let first = balancer.pick(now, key, &[]).unwrap();
+            let first = pick(&balancer, now, key, &[]);
             let tried = std::slice::from_ref(&first.state);
-            let second = balancer.pick(now, key, tried).unwrap();
+            let second = pick(&balancer, now, key, tried);
             let ports = [first, second].map(|lease| lease.state.endpoint.address.port());
             assert_eq!(ports, [1, 2], "{balancing:?}");
         }
@@ -619,8 +632,8 @@ fn endpoints_of_a_higher_rank_get_only_what_the_others_cannot_take() {
         let listed = endpoints(vec![remote(2), endpoint(1), remote(3)]);
         let (balancer, now) = (balancer(balancing, listed), Instant::now());
         assert_eq!(pick_counts(&balancer, 100, now), HashMap::from([(1, 100)]));
-        let local = balancer.pick(now, 0, &[]).unwrap();
-        let retried = balancer.pick(now, 0, std::slice::from_ref(&local.state));
-        assert_eq!(retried.unwrap().state.endpoint.rank, 1);
+        let local = pick(&balancer, now, 0, &[]);
+        let retried = pick(&balancer, now, 0, std::slice::from_ref(&local.state));
+        assert_eq!(retried.state.endpoint.rank, 1);
     }
 }

@@ -1,19 +1,30 @@
-//! Locality-aware load balancing: the local zone, then the local region, then the rest, spilling
-//! over as endpoints become unusable. Priorities from the control plane take precedence, and the
-//! failover ranks of peered meshes take precedence over both.
+//! Locality-aware load balancing: the local region, then the rest, spilling over as endpoints become
+//! unusable. Priorities from the control plane, which prefer a zone or a node, take precedence, and
+//! the failover ranks of peered meshes take precedence over both.
 
+use super::rotation::Rotation;
+use parking_lot::Mutex;
 use proxy_rules::snapshot::{Endpoint, Locality};
+use rand::{Rng, RngExt};
 use std::collections::BTreeMap;
 
 /// Envoy's overprovisioning factor. A tier takes all traffic while at least 71 % of it is usable.
 /// Below that, the shortfall spills to the next tier.
-const OVERPROVISIONING_PERCENT: u64 = 140;
+const OVERPROVISIONING_PERCENT: usize = 140;
 
-/// Endpoint indexes grouped by tier, nearest first.
 #[derive(Debug)]
 pub(super) struct LocalityTiers {
-    tiers: Vec<Vec<usize>>,
-    all: Vec<usize>,
+    nearest_first: Vec<Tier>,
+    /// All endpoints, for when none is usable. Any mesh may be the first to recover.
+    pub(super) all: Tier,
+}
+
+/// The indexes of equally near endpoints.
+#[derive(Debug)]
+pub(super) struct Tier {
+    rank: u32,
+    members: Vec<usize>,
+    rotation: Mutex<Rotation>,
 }
 
 impl LocalityTiers {
@@ -22,60 +33,84 @@ impl LocalityTiers {
         local: &Locality,
     ) -> Self {
         let has_priorities = endpoints.clone().any(|endpoint| endpoint.priority > 0);
-        let mut tiers: BTreeMap<(u32, u32), Vec<usize>> = BTreeMap::new();
-        let mut all = Vec::new();
-        for (index, endpoint) in endpoints.enumerate() {
+        let mut groups: BTreeMap<(u32, u32), Vec<usize>> = BTreeMap::new();
+        for (index, endpoint) in endpoints.clone().enumerate() {
             let distance = if has_priorities {
                 endpoint.priority
             } else {
-                distance(local, &endpoint.locality)
+                // A proxy without a locality is near every endpoint.
+                u32::from(!local.region.is_empty() && local.region != endpoint.locality.region)
             };
-            tiers
-                .entry((endpoint.rank, distance))
-                .or_default()
-                .push(index);
-            all.push(index);
+            let group = groups.entry((endpoint.rank, distance)).or_default();
+            group.push(index);
         }
+        let tier = |((rank, _), members)| Tier::new(rank, members);
         Self {
-            tiers: tiers.into_values().collect(),
-            all,
+            nearest_first: groups.into_iter().map(tier).collect(),
+            all: Tier::new(0, (0..endpoints.count()).collect()),
         }
     }
 
-    /// Returns all endpoint indexes.
-    pub(super) fn all(&self) -> &[usize] {
-        &self.all
-    }
-
-    /// Chooses the tier for one pick. Returns `None` if no endpoint is usable.
-    pub(super) fn choose(&self, random: u64, usable: impl Fn(usize) -> bool) -> Option<&[usize]> {
-        if let [only] = self.tiers.as_slice() {
-            return only.iter().any(|index| usable(*index)).then_some(only);
+    /// Chooses the tier for one pick, and returns it with the farther ones of its failover rank.
+    /// Returns `None` if no endpoint is usable.
+    pub(super) fn choose(
+        &self,
+        usable: impl Fn(usize) -> bool,
+        rng: &mut impl Rng,
+    ) -> Option<&[Tier]> {
+        let tiers = self.nearest_first.as_slice();
+        if let [only] = tiers {
+            return only.members.iter().copied().any(usable).then_some(tiers);
         }
-        let mut draw = random % 100;
-        let mut nearest = None;
-        for tier in &self.tiers {
-            let count = tier.iter().filter(|index| usable(**index)).count();
-            if count == 0 {
-                continue;
+        let mut draw = rng.random_range(0..100);
+        // If the shares add up to less than 100 %, the nearest usable tier takes the rest.
+        let mut chosen = None;
+        for (position, tier) in tiers.iter().enumerate() {
+            let count = tier.members.iter().filter(|index| usable(**index)).count();
+            if count > 0 {
+                chosen.get_or_insert(position);
             }
-            nearest = nearest.or(Some(tier.as_slice()));
-            let share = (count as u64) * OVERPROVISIONING_PERCENT / (tier.len() as u64);
+            let share = count * OVERPROVISIONING_PERCENT / tier.members.len();
             if draw < share {
-                return Some(tier);
+                chosen = Some(position);
+                break;
             }
             draw -= share;
         }
-        // The shares add up to less than 100 %, so the nearest usable tier takes the rest.
-        nearest
+        tiers[chosen?..].chunk_by(|a, b| a.rank == b.rank).next()
     }
 }
 
-/// Returns 0 for the same zone, 1 for the same region and 2 otherwise. A proxy without a locality
-/// is near every endpoint.
-fn distance(local: &Locality, remote: &Locality) -> u32 {
-    if local.region.is_empty() || *local == *remote {
-        return 0;
+impl Tier {
+    fn new(rank: u32, members: Vec<usize>) -> Self {
+        let rotation = Mutex::new(Rotation::new(&members));
+        Self {
+            rank,
+            members,
+            rotation,
+        }
     }
-    if local.region == remote.region { 1 } else { 2 }
+
+    pub(super) fn next_turn(
+        &self,
+        share: impl Fn(usize) -> f64,
+        rng: &mut impl Rng,
+    ) -> Option<usize> {
+        self.rotation.lock().next(share, rng)
+    }
+
+    /// Returns the first member that satisfies `predicate`, from a random start.
+    pub(super) fn find_random(
+        &self,
+        predicate: impl Fn(usize) -> bool,
+        rng: &mut impl Rng,
+    ) -> Option<usize> {
+        let start = rng.random_range(0..self.members.len());
+        let (before, after) = self.members.split_at(start);
+        after
+            .iter()
+            .chain(before)
+            .copied()
+            .find(|index| predicate(*index))
+    }
 }

@@ -141,7 +141,7 @@ pub(super) async fn send_attempt(
     if (is_abandoned && lease.state.endpoint.is_behind_gateway())
         || (timed_out && !original.is_none_or(ReplayableRequest::is_fully_received))
     {
-        lease.skip_recording();
+        lease.record(Verdict::NoEvidence, now);
     } else if let Some(outcome) = classify_outcome(&result) {
         lease.record(
             result.as_ref().map_or(Verdict::Failure, verdict::of_head),
@@ -149,7 +149,7 @@ pub(super) async fn send_attempt(
         );
         ejected_until = cluster.report(&lease.state, outcome, now);
     } else {
-        lease.skip_recording();
+        lease.record(Verdict::NoEvidence, now);
     }
     if let Ok(response) = &result {
         load.on_response(now, is_success(response));
@@ -191,7 +191,7 @@ fn supervise<R>(
             lease.record_connected(Instant::now());
         }
         if let Some(upload) = upload {
-            lease.set_awaits_client(upload.awaits_client());
+            lease.set_awaits_client(upload.awaits_client(), Instant::now());
         }
         Poll::Pending
     })

@@ -65,7 +65,7 @@ impl Router {
         };
         let mut cache = self.cache();
         if let Some(balancer) = cache.balancers.get(name) {
-            balancer.refresh(cluster, endpoints, new_client);
+            balancer.refresh(cluster, endpoints, Instant::now(), new_client);
             return Some(balancer.clone());
         }
         let (cluster, endpoints) = (cluster.clone(), endpoints.clone());

@@ -62,7 +62,7 @@ impl Router {
             let lease = resumed
                 .take()
                 .map(EndpointLease::pinned)
-                .or_else(|| cluster.pick(Instant::now(), client.hash, &tried))
+                .or_else(|| cluster.pick(Instant::now(), client.hash, &tried, &mut rand::rng()))
                 .ok_or(OpaqueError::Unavailable("the service has no endpoints"))?;
             record.attempt(&lease.state.endpoint);
             let on_connected = || lease.record_connected(Instant::now());
@@ -135,12 +135,11 @@ fn report_outcome(
     let outcome = match connected {
         Ok(_) => {
             lease.record(Verdict::Success, now);
-            lease.record_end(Verdict::Success);
             AttemptOutcome::Success
         }
         // A policy denial does not reflect the endpoint's health.
         Err(OpaqueError::Tunnel(TunnelError::Denied(_))) => {
-            lease.skip_recording();
+            lease.record(Verdict::NoEvidence, now);
             return None;
         }
         Err(_) => {

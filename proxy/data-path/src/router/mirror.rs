@@ -137,7 +137,10 @@ impl MirrorRequest {
             return "overloaded";
         };
         let request = Box::new(Request::from_parts(self.parts, body));
-        let Some(lease) = self.cluster.pick(Instant::now(), self.key, &[]) else {
+        let Some(lease) = self
+            .cluster
+            .pick(Instant::now(), self.key, &[], &mut rand::rng())
+        else {
             return "failed";
         };
         let sending = send_attempt(

@@ -248,7 +248,7 @@ impl Forwarding<'_> {
         let is_upgraded = upgrade.is_some_and(|upgrade| upgrade.is_accepted_by(response.status()));
         if is_upgraded {
             // A reset is an ordinary end of such a connection.
-            attempt.lease.record_end(Verdict::Success);
+            attempt.lease.record(Verdict::NoEvidence, Instant::now());
         }
         recorder.record.server_reason = reported_by_server(response.headers());
         strip_response_hop_by_hop(&mut response);

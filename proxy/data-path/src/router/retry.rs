@@ -119,7 +119,7 @@ impl RequestSender<'_> {
                 if let Some(attempt) = &attempt {
                     attempt
                         .lease
-                        .record_end(verdict::of_grpc_status(Some(status)));
+                        .record(verdict::of_grpc_status(Some(status)), Instant::now());
                 }
             }
             if retries > 0 && !retriable && result.as_ref().is_ok_and(is_success) {
@@ -284,7 +284,7 @@ impl RequestSender<'_> {
             auth.and_then(|auth| cluster.find(|client| client.has_pinned_connection(auth)));
         match pinned.or(preferred) {
             Some(endpoint) => Some(EndpointLease::pinned(endpoint)),
-            None => cluster.pick(Instant::now(), self.key, tried),
+            None => cluster.pick(Instant::now(), self.key, tried, &mut rand::rng()),
         }
     }
 }

@@ -7,36 +7,29 @@ use http::{Response, StatusCode};
 use proxy_core::telemetry::metrics::is_grpc_server_error;
 use proxy_core::telemetry::record::{EndReason, Record};
 use proxy_wire::http::{ExchangeResources, Failure, grpc_status, reported_by_server};
+use tokio::time::Instant;
 
 /// gRPC's equivalent of 429.
 const RESOURCE_EXHAUSTED: u32 = 8;
+/// The errors of a server's sidecar that another endpoint would not have reported.
+const BLAMED: [Failure; 2] = [Failure::OutOfCapacity, Failure::BadResponse];
 
 pub(super) fn of_head<B>(response: &Response<B>) -> Verdict {
     let status = response.status();
-    let verdict = if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
-        Verdict::Failure
-    } else if status.is_client_error() {
-        Verdict::Rejected
-    } else {
-        of_grpc_status(grpc_status(response.headers()))
-    };
-    let is_excused = |name| {
-        ![Failure::OutOfCapacity, Failure::BadResponse]
-            .map(Failure::name)
-            .contains(&name)
-    };
-    if verdict == Verdict::Failure && reported_by_server(response.headers()).is_some_and(is_excused)
-    {
-        return Verdict::Rejected;
+    match reported_by_server(response.headers()) {
+        Some(name) if BLAMED.iter().any(|failure| failure.name() == name) => Verdict::Failure,
+        Some(_) => Verdict::NoEvidence,
+        None if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
+            Verdict::Failure
+        }
+        None => of_grpc_status(grpc_status(response.headers())),
     }
-    verdict
 }
 
 pub(super) fn of_grpc_status(status: Option<u32>) -> Verdict {
     match status {
-        None | Some(0) => Verdict::Success,
         Some(code) if code == RESOURCE_EXHAUSTED || is_grpc_server_error(code) => Verdict::Failure,
-        Some(_) => Verdict::Rejected,
+        _ => Verdict::Success,
     }
 }
 
@@ -49,13 +42,14 @@ pub(super) struct OpenResponse {
 
 impl ExchangeResources for OpenResponse {
     fn on_end(&self, record: &Record) {
-        self.lease.record_end(match record.reason {
-            None => of_grpc_status(record.grpc_status),
-            Some(EndReason::Reset) => Verdict::Failure,
-            Some(EndReason::Cancelled) => Verdict::Success,
-            // The client may have read too slowly, or has lost its permission.
-            Some(_) => Verdict::Rejected,
-        });
+        let has_failed = match record.reason {
+            None => of_grpc_status(record.grpc_status) == Verdict::Failure,
+            // The other reasons are the client's: it has left, is slow, or has lost its permission.
+            Some(reason) => reason == EndReason::Reset,
+        };
+        if has_failed {
+            self.lease.record(Verdict::Failure, Instant::now());
+        }
     }
 }
 
@@ -73,11 +67,11 @@ mod tests {
             (200, "8", "", Verdict::Failure),
             (200, "14", "", Verdict::Failure),
             (503, "0", "overloaded", Verdict::Failure),
-            (404, "0", "", Verdict::Rejected),
-            (200, "5", "", Verdict::Rejected),
-            (429, "0", "rate_limited", Verdict::Rejected),
-            (200, "8", "rate_limited", Verdict::Rejected),
-            (503, "0", "auth_unavailable", Verdict::Rejected),
+            (404, "0", "", Verdict::Success),
+            (200, "5", "", Verdict::Success),
+            (429, "0", "rate_limited", Verdict::NoEvidence),
+            (200, "8", "rate_limited", Verdict::NoEvidence),
+            (503, "0", "auth_unavailable", Verdict::NoEvidence),
         ] {
             let response = Response::builder()
                 .status(status)

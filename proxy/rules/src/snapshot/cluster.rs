@@ -13,11 +13,11 @@ use std::time::Duration;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Balancing {
     /// Two random choices over peak EWMA latency times load.
-    #[default]
     PeakEwma,
     /// Two random choices over requests in flight.
     LeastRequest,
     /// Round robin.
+    #[default]
     RoundRobin,
     /// Ring hash: the same key goes to the same endpoint while that exists.
     RingHash(HashKey),

@@ -1,10 +1,11 @@
 //! Load balancing algorithms and circuit breakers of `TrafficPolicy`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use futures_util::future::try_join_all;
 use maille_tests::mesh::{Mesh, await_ok, object, policy, send_line, service};
 use maille_tests::sidecar::SidecarKind;
 use maille_tests::{opaque, wait};
@@ -18,6 +19,8 @@ use super::timeouts::full_listener;
 
 /// Admitted requests arrive within milliseconds.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// A slow first response needs several periods of `peakEwma` to decay.
+const PEAK_TIMEOUT: Duration = Duration::from_secs(60);
 
 for_each_kind!(
     each_algorithm_distributes_as_specified,
@@ -64,6 +67,18 @@ async fn each_algorithm_distributes_as_specified(kinds: [SidecarKind; 2]) -> any
         let hashes = matches!(*algorithm, "ringHash" | "maglev");
         if hashes {
             check_consistent_hashing(*listen).await?;
+        } else if *algorithm == "peakEwma" {
+            // Sequential requests would all go to the quickest servers.
+            let mut servers = BTreeSet::new();
+            wait::until("all servers get requests", PEAK_TIMEOUT, async || {
+                let clients =
+                    (0..30).map(|_| count_by_server(*listen, "GET / x-reply-delay=10", 3));
+                let counts = try_join_all(clients).await?;
+                servers.extend(counts.into_iter().flat_map(BTreeMap::into_keys));
+                ensure!(servers.iter().eq(["one", "three", "two"]), "{servers:?}");
+                Ok(())
+            })
+            .await?;
         } else {
             wait_for_all_servers(*listen).await?;
             let counts = count_by_server(*listen, "GET / x-reply-delay=10", 90).await?;

@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 use hyper::StatusCode;
 use maille_tests::client::call_grpc;
 use maille_tests::gateway::{GATEWAY, gateway_spec, http_route, listener, prefix_rule};
-use maille_tests::mesh::{Mesh, NAMESPACE, object, policy, send_line};
+use maille_tests::mesh::{Mesh, NAMESPACE, object, send_line};
 use maille_tests::replica::ReplicaFault::{self, Hangs, Responds};
 use maille_tests::replica::{Replica, ReplicaCapacity};
 use maille_tests::sidecar::{Sidecar, SidecarSpec};
@@ -63,17 +63,18 @@ async fn a_failing_replica_gets_little_traffic_until_it_recovers() -> anyhow::Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn common_failures_client_errors_and_round_robin_keep_the_shares() -> anyhow::Result<()> {
+async fn common_failures_and_quick_answers_keep_the_shares() -> anyhow::Result<()> {
     let mut fixture = Fixture::start().await?;
     let alike = fixture.add_pool("alike", "http").await?;
-    let not_found = fixture.add_pool("not-found", "http").await?;
-    let chosen = fixture.add_pool("chosen", "http").await?;
-    let round_robin = json!({"balancer": {"type": "roundRobin"}});
-    fixture.apply(&policy("chosen", &round_robin)).await?;
+    let mut checks = Vec::new();
+    for status in [StatusCode::OK, StatusCode::FOUND, StatusCode::NOT_FOUND] {
+        let name = format!("status-{}", status.as_u16());
+        let pool = fixture.add_pool(&name, "http").await?;
+        checks.push(async move { pool.check([Some(Responds(status)), None], HALF).await });
+    }
     tokio::try_join!(
         alike.check([Some(ERROR); 2], ROUGHLY_HALF),
-        not_found.check([Some(Responds(StatusCode::NOT_FOUND)), None], SUBSTANTIAL),
-        chosen.check([Some(ERROR), None], HALF),
+        try_join_all(checks),
     )?;
     Ok(())
 }

@@ -84,6 +84,16 @@ pub(crate) async fn wait_for_all_servers(listen: SocketAddr) -> anyhow::Result<(
     .await
 }
 
+/// Returns the ejections of a Service's endpoints.
+fn ejections(metrics: &str, service: &str) -> f64 {
+    let lines = metrics.lines();
+    let lines =
+        lines.filter(|line| line.starts_with("maille_ejections_total") && line.contains(service));
+    lines
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+        .sum()
+}
+
 async fn a_failing_endpoint_is_ejected_and_returns(kinds: [SidecarKind; 2]) -> anyhow::Result<()> {
     let mut mesh = start_pool(kinds).await?;
     let listen = mesh.add_service("ejecting", "pool").await?;
@@ -111,19 +121,27 @@ async fn a_failing_endpoint_is_ejected_and_returns(kinds: [SidecarKind; 2]) -> a
         async || {
             let counts = count_by_server(listen, "GET /", 30).await?;
             ensure!(!counts.contains_key("500"), "{counts:?}");
+            // Maille's proxy also avoids a failing endpoint without ejecting it.
+            let metrics = mesh.caller.metrics().await?;
+            ensure!(ejections(&metrics, "ejecting") > 0.0, "no ejection");
             Ok::<_, anyhow::Error>(())
         },
     )
     .await?;
-    let counts = count_by_server(never, "GET /", 30).await?;
-    ensure!(
-        counts.get("500").is_some_and(|count| *count >= 9),
-        "without ejection: {counts:?}"
-    );
-    ensure!(
-        mesh.caller.metrics().await?.contains("eject"),
-        "the metrics show no ejection"
-    );
+    let mut failures = 0;
+    wait::until(
+        "requests keep failing without ejection",
+        Duration::from_secs(60),
+        async || {
+            let counts = count_by_server(never, "GET /", 30).await?;
+            failures += counts.get("500").unwrap_or(&0);
+            ensure!(failures >= 6, "{failures} failures");
+            Ok(())
+        },
+    )
+    .await?;
+    let metrics = mesh.caller.metrics().await?;
+    ensure!(ejections(&metrics, "never") == 0.0, "{metrics}");
 
     mesh.application("two").fail(false);
     wait_for_all_servers(listen).await?;

@@ -30,7 +30,7 @@ fn balancers() -> [Balancer<()>; 2] {
         let mut cluster = cluster(balancing.clone());
         cluster.outlier.as_mut().unwrap().max_ejection_percent = 100;
         let balancer = balancer(balancing, source.clone());
-        balancer.refresh(&Arc::new(cluster), &source, |_| ());
+        balancer.refresh(&Arc::new(cluster), &source, Instant::now(), |_| ());
         balancer
     })
 }
@@ -47,7 +47,7 @@ fn the_third_attempt_leaves_the_mesh() {
         );
         let mut tried = Vec::new();
         for is_remote in [false, false, true, false] {
-            let lease = balancer.pick(Instant::now(), 0, &tried).unwrap();
+            let lease = pick(&balancer, Instant::now(), 0, &tried);
             assert_eq!(lease.state.endpoint.is_remote(), is_remote);
             tried.push(lease.state.clone());
         }
