@@ -6,6 +6,7 @@ mod combinations;
 mod full_tier;
 mod links;
 mod lost_peers;
+mod short_connections;
 
 use std::net::SocketAddr;
 use std::time::Duration;

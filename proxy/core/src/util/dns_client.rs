@@ -4,6 +4,7 @@ mod hosts;
 
 pub use hosts::{DialledAddress, HostResolver};
 
+use super::net::ephemeral_ports;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -28,8 +29,6 @@ const MIN_ATTEMPTS: usize = 3;
 const MAX_UDP_SIZE: usize = 65_535;
 /// The C library's limit on name servers.
 const MAX_RESOLVERS: usize = 3;
-/// The kernel's ephemeral port range, for UDP and TCP over IPv4 and IPv6.
-const EPHEMERAL_RANGE_FILE: &str = "/proc/sys/net/ipv4/ip_local_port_range";
 /// Lower ports require privileges.
 const FIRST_UNPRIVILEGED: u16 = 1_024;
 /// Minimum size of the source port range, which an attacker must guess from to forge a response.
@@ -189,7 +188,7 @@ async fn query_udp(resolver: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> {
 /// query itself.
 async fn bind_source_port(any: IpAddr) -> io::Result<UdpSocket> {
     static SOURCE_PORTS: LazyLock<Option<RangeInclusive<u16>>> =
-        LazyLock::new(|| non_ephemeral_ports(&std::fs::read_to_string(EPHEMERAL_RANGE_FILE).ok()?));
+        LazyLock::new(|| non_ephemeral_ports(ephemeral_ports()?));
     if let Some(ports) = &*SOURCE_PORTS {
         for _ in 0..BIND_ATTEMPTS {
             let port = rand::random_range(ports.clone());
@@ -202,11 +201,9 @@ async fn bind_source_port(any: IpAddr) -> io::Result<UdpSocket> {
 }
 
 /// Returns the ports above the ephemeral range, or else below it. `None` if too few are left.
-fn non_ephemeral_ports(ephemeral: &str) -> Option<RangeInclusive<u16>> {
-    let mut bounds = ephemeral.split_whitespace().map(str::parse::<u16>);
-    let (first, last) = (bounds.next()?.ok()?, bounds.next()?.ok()?);
-    let above = last.saturating_add(1)..=u16::MAX;
-    let below = FIRST_UNPRIVILEGED..=first.saturating_sub(1);
+fn non_ephemeral_ports(ephemeral: RangeInclusive<u16>) -> Option<RangeInclusive<u16>> {
+    let above = ephemeral.end().saturating_add(1)..=u16::MAX;
+    let below = FIRST_UNPRIVILEGED..=ephemeral.start().saturating_sub(1);
     [above, below]
         .into_iter()
         .find(|ports| ports.len() >= MIN_SOURCE_PORTS)
@@ -300,15 +297,14 @@ mod tests {
 
     #[test]
     fn source_ports_are_outside_the_ephemeral_range() {
-        assert_eq!(non_ephemeral_ports("32768\t60999\n"), Some(61_000..=65_535));
-        assert_eq!(non_ephemeral_ports("20000\t65535\n"), Some(1_024..=19_999));
-        assert_eq!(non_ephemeral_ports("1024\t65535\n"), None);
+        assert_eq!(non_ephemeral_ports(32_768..=60_999), Some(61_000..=65_535));
+        assert_eq!(non_ephemeral_ports(20_000..=65_535), Some(1_024..=19_999));
+        assert_eq!(non_ephemeral_ports(1_024..=65_535), None);
     }
 
     #[tokio::test]
     async fn query_is_sent_from_a_non_ephemeral_port() {
-        let ephemeral =
-            std::fs::read_to_string(EPHEMERAL_RANGE_FILE).expect("Linux provides the range");
+        let ephemeral = ephemeral_ports().expect("Linux provides the range");
         let server = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
         let address = server.local_addr().expect("an address");
         let task = tokio::spawn(async move {
@@ -320,7 +316,7 @@ mod tests {
         task.abort();
         let port = client.port();
         assert!(
-            non_ephemeral_ports(&ephemeral).is_none_or(|ports| ports.contains(&port)),
+            non_ephemeral_ports(ephemeral).is_none_or(|ports| ports.contains(&port)),
             "{port}"
         );
     }

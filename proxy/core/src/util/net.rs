@@ -9,6 +9,7 @@ mod listening;
 mod sock_diag;
 mod prefixed;
 mod redirected;
+mod source_ports;
 mod transparent;
 
 pub use buffers::limit_unsent;
@@ -20,6 +21,7 @@ pub use prefixed::Prefixed;
 pub use redirected::{has_virtual_routes, is_local, is_redirected, source_address};
 pub use service_manager::{ServiceManager, notify_ready};
 pub use sock_diag::{SockDiag, SocketOwner, is_trusted_uid, min_round_trip, retransmissions};
+pub(crate) use source_ports::ephemeral_ports;
 pub use transparent::{TransparentSockets, acquire_capability, drop_capability, is_transparent};
 
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
@@ -200,7 +202,8 @@ pub fn original_destination(stream: &TcpStream) -> io::Result<SocketAddr> {
 
 /// Connects with a timeout.
 pub async fn connect(address: SocketAddr, timeout: Duration) -> Result<TcpStream, ConnectError> {
-    connect_with(TcpStream::connect(address), address, timeout).await
+    let connecting = source_ports::connect(None, address, |_| Ok(()));
+    connect_with(connecting, address, timeout).await
 }
 
 /// Like [`connect`], but holds back the last ACK of the handshake for up to 200 ms, until the first
@@ -209,12 +212,11 @@ pub async fn connect_to_send(
     address: SocketAddr,
     timeout: Duration,
 ) -> Result<TcpStream, ConnectError> {
-    let connecting = async {
-        let socket = socket_for(address.ip())?;
+    let connecting = source_ports::connect(None, address, |socket| {
         // Only an optimization, which sandboxed kernels may lack.
-        SockRef::from(&socket).set_tcp_quickack(false).ok();
-        socket.connect(address).await
-    };
+        SockRef::from(socket).set_tcp_quickack(false).ok();
+        Ok(())
+    });
     connect_with(connecting, address, timeout).await
 }
 

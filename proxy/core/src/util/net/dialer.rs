@@ -1,6 +1,6 @@
 //! Opens plain TCP connections to one server, optionally on behalf of a client.
 
-use super::{ConnectError, buffers, connect_with, socket_for, transparent};
+use super::{ConnectError, buffers, connect_with, source_ports, transparent};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -58,9 +58,11 @@ impl Dialer {
         let mut stream = match self.source {
             Some(source) => transparent::connect_from(source, address).await?,
             None => {
-                let socket = socket_for(address.ip())?;
-                buffers::limit_receive_buffer(&socket, address.ip());
-                socket.connect(address).await?
+                let connecting = source_ports::connect(None, address, |socket| {
+                    buffers::limit_receive_buffer(socket, address.ip());
+                    Ok(())
+                });
+                connecting.await?
             }
         };
         if let Some(header) = &self.proxy_header {

@@ -10,7 +10,7 @@ use rustix::thread::{CapabilitySet, capabilities, clear_ambient_capability_set, 
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpStream};
 
 /// Raises `CAP_NET_RAW`, which `IP_TRANSPARENT` requires, from permitted to effective.
 ///
@@ -101,16 +101,11 @@ pub(crate) async fn connect_from(source: IpAddr, destination: SocketAddr) -> io:
             format!("cannot connect from {source} to {destination}: the address families differ"),
         ));
     }
-    let socket = bind(source)?;
-    super::buffers::limit_receive_buffer(&socket, destination.ip());
-    socket.connect(destination).await
-}
-
-fn bind(source: IpAddr) -> io::Result<TcpSocket> {
-    let socket = super::socket_for(source)?;
-    set_transparent(&SockRef::from(&socket), source)?;
-    socket.bind(SocketAddr::new(source, 0))?;
-    Ok(socket)
+    let connecting = super::source_ports::connect(Some(source), destination, move |socket| {
+        super::buffers::limit_receive_buffer(socket, destination.ip());
+        set_transparent(&SockRef::from(socket), source)
+    });
+    connecting.await
 }
 
 #[cfg(test)]
@@ -118,6 +113,14 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::testing::skip_unless_root;
+    use tokio::net::TcpSocket;
+
+    fn bind(source: IpAddr) -> io::Result<TcpSocket> {
+        let socket = super::super::socket_for(source)?;
+        set_transparent(&SockRef::from(&socket), source)?;
+        socket.bind(SocketAddr::new(source, 0))?;
+        Ok(socket)
+    }
 
     #[test]
     fn a_permitted_capability_is_enough_to_bind_a_foreign_address() {
