@@ -1,8 +1,10 @@
 //! Upstream DNS client. Forwards raw queries to the host's resolvers, or to the configured ones.
 
 mod hosts;
+mod slots;
 
 pub use hosts::{DialledAddress, HostResolver};
+pub use slots::QuerySlots;
 
 use super::net::ephemeral_ports;
 use futures_util::StreamExt;
@@ -18,13 +20,18 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use xds_api::runtime::resolv_conf::{NameServer, name_servers};
 
 /// Time before the next resolver is queried too. c-ares abandons a query after 2 s.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Attempts across all resolvers. The last one ends before the C library's 5 s timeout.
+/// Attempts across all resolvers for the proxy's own queries, because packets may be lost.
 const MIN_ATTEMPTS: usize = 3;
+/// How long a response is awaited. By default, the C library waits this long for a name server.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for a forwarded UDP query, whose client decides when to give up. This is the longest
+/// `timeout` of resolv.conf(5). Over TCP, waiting queries hold up their connection.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
 /// The largest possible UDP response.
 const MAX_UDP_SIZE: usize = 65_535;
 /// The C library's limit on name servers.
@@ -96,12 +103,37 @@ impl DnsUpstreams {
         cache.resolvers.clone()
     }
 
-    /// Sends the query unchanged to each resolver in turn, and still accepts late responses. Cycles
-    /// through the list, because packets may be lost. After a failure response it tries the next
-    /// resolver, as the C library would if it saw them. Returns `None` if none responded.
+    /// Sends one of the proxy's own queries, and repeats it while there is no response. Returns
+    /// `None` if no resolver responded.
     pub async fn query(&self, packet: &[u8], udp: bool) -> Option<Vec<u8>> {
+        self.exchange(packet, udp, MIN_ATTEMPTS, RESPONSE_TIMEOUT)
+            .await
+    }
+
+    /// Like [`Self::query`], for an application's query. That is sent at most once to each
+    /// resolver: the application repeats it, and more copies would burden a slow name server.
+    pub async fn forward(&self, packet: &[u8], udp: bool) -> Option<Vec<u8>> {
+        let limit = if udp {
+            FORWARD_TIMEOUT
+        } else {
+            RESPONSE_TIMEOUT
+        };
+        self.exchange(packet, udp, 1, limit).await
+    }
+
+    /// Sends the query unchanged to each resolver in turn, and accepts the response to any attempt
+    /// within `limit`. After a failure response it tries the next resolver, as the C library would
+    /// if it saw them.
+    async fn exchange(
+        &self,
+        packet: &[u8],
+        udp: bool,
+        min_attempts: usize,
+        limit: Duration,
+    ) -> Option<Vec<u8>> {
+        let deadline = Instant::now() + limit;
         let resolvers = self.current();
-        let attempts = resolvers.len().max(MIN_ATTEMPTS);
+        let attempts = resolvers.len().max(min_attempts);
         let mut pending = FuturesUnordered::new();
         let mut failure = None;
         for (attempt, &resolver) in resolvers.iter().cycle().take(attempts).enumerate() {
@@ -118,7 +150,8 @@ impl DnsUpstreams {
                 Ok(None) | Err(_) => {}
             }
         }
-        failure
+        let late = timeout_at(deadline, first_answer(&mut pending, &mut failure)).await;
+        late.ok().flatten().or(failure)
     }
 }
 
@@ -368,6 +401,18 @@ mod tests {
                 .expect("the response is sent");
         };
         check(&[&slow, &silent], script).await;
+    }
+
+    #[tokio::test]
+    async fn response_after_six_seconds_is_accepted() {
+        let server = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
+        let script = async {
+            let (response, client) = recv_query(&server).await;
+            tokio::time::sleep(Duration::from_secs(6)).await;
+            let sent = server.send_to(&response, client).await;
+            sent.expect("the response is sent");
+        };
+        check(&[&server], script).await;
     }
 
     #[tokio::test]

@@ -7,8 +7,8 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, FuturesUnordered};
 use ipnet::IpNet;
 use proxy_core::config::BindAddress;
-use proxy_core::util::dns_client::DnsUpstreams;
-use proxy_core::util::drain::Drain;
+use proxy_core::util::dns_client::{DnsUpstreams, QuerySlots};
+use proxy_core::util::drain::{Drain, DrainGuard};
 use proxy_core::util::handover::{Handover, PortScope};
 use proxy_core::util::net;
 use proxy_core::util::supervise::Tasks;
@@ -39,6 +39,8 @@ const MAX_PIPELINED: usize = 32;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the control plane to resolve a name. The C library retries after 5 s.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a query delays a drain. By then, the C library has repeated it or given up.
+const MAX_DRAIN_DELAY: Duration = Duration::from_secs(5);
 /// Packet size limit, as thousands may be buffered at once. It fits 100-record updates and Kerberos
 /// tickets. A larger packet is truncated over UDP, and closes a TCP connection.
 const MAX_PACKET_LEN: usize = 8_192;
@@ -79,7 +81,7 @@ pub(crate) fn start(
         virtual_ranges: virtual_ranges.into(),
         counters: DnsMetrics::new(metrics),
         queries: Arc::new(Semaphore::new(MAX_QUERIES)),
-        forwarded: Arc::new(Semaphore::new(MAX_FORWARDED)),
+        forwarded: Arc::new(QuerySlots::new(MAX_FORWARDED)),
         connections: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
         drain: drain.clone(),
         tasks: tasks.clone(),
@@ -126,7 +128,7 @@ struct DnsServer {
     virtual_ranges: Arc<[IpNet]>,
     counters: DnsMetrics,
     queries: Arc<Semaphore>,
-    forwarded: Arc<Semaphore>,
+    forwarded: Arc<QuerySlots>,
     connections: Arc<Semaphore>,
     drain: Drain,
     tasks: Tasks,
@@ -149,13 +151,13 @@ impl DnsServer {
             let packet = buffer[..length].to_vec();
             let (server, socket) = (self.clone(), Arc::clone(&socket));
             let work = self.drain.guard();
-            self.tasks.spawn(async move {
+            self.tasks.spawn(delay_drain(work, async move {
                 if let Some(response) = server.respond(&packet, true).await {
                     // A client that has gone needs no response.
                     socket.send_to(&response, client).await.ok();
                 }
-                drop((permit, work));
-            });
+                drop(permit);
+            }));
         }
     }
 
@@ -194,9 +196,11 @@ impl DnsServer {
     }
 
     async fn respond_framed(self, packet: Vec<u8>) -> Option<Vec<u8>> {
-        let _work = self.drain.guard();
-        let _permit = self.queries.acquire().await.ok()?;
-        self.respond(&packet, false).await
+        let responding = async {
+            let _permit = self.queries.acquire().await.ok()?;
+            self.respond(&packet, false).await
+        };
+        delay_drain(self.drain.guard(), responding).await
     }
 
     /// Returns the response to a packet, or `None` if none should be sent.
@@ -230,10 +234,11 @@ impl DnsServer {
     }
 
     async fn forward(&self, query: &DnsQuery, packet: &[u8], udp: bool) -> Answer {
-        let Ok(_permit) = self.forwarded.try_acquire() else {
+        let forwarding = self.resolvers.forward(packet, udp);
+        let Some(response) = self.forwarded.run(forwarding).await else {
             return (QueryOutcome::Dropped, None);
         };
-        match self.resolvers.query(packet, udp).await {
+        match response {
             Some(response) => (QueryOutcome::Forwarded, Some(response)),
             None => answer(query, DnsLookup::Unavailable, udp),
         }
@@ -308,6 +313,17 @@ fn answer(query: &DnsQuery, lookup: DnsLookup<'_>, udp: bool) -> Answer {
     (outcome, query.encode_response(lookup, udp))
 }
 
+/// Runs `query` to its end, but releases the drain after [`MAX_DRAIN_DELAY`].
+async fn delay_drain<T>(work: DrainGuard, query: impl Future<Output = T>) -> T {
+    // Boxed, because the task would otherwise hold two copies of this large future.
+    let mut query = Box::pin(query);
+    if let Ok(output) = timeout(MAX_DRAIN_DELAY, &mut query).await {
+        return output;
+    }
+    drop(work);
+    query.await
+}
+
 /// Reads a length-prefixed packet from a TCP connection.
 async fn read_framed(reader: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
     let length = usize::from(timeout(IDLE_TIMEOUT, reader.read_u16()).await??);
@@ -342,13 +358,17 @@ async fn resolve_any(clients: Vec<&XdsHandle>, name: &str) -> XdsLookup<Arc<Host
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::super::DnsLabels;
     use super::*;
+    use futures_util::future::BoxFuture;
     use proxy_core::testing::eventually;
     use proxy_core::util::supervise::tasks;
 
     /// An A query for `a`.
     const EXTERNAL_QUERY: &[u8] = b"\0\x01\x01\0\0\x01\0\0\0\0\0\0\x01a\0\0\x01\0\x01";
+    /// An A query for `b`.
+    const OTHER_QUERY: &[u8] = b"\0\x03\x01\0\0\x01\0\0\0\0\0\0\x01b\0\0\x01\0\x01";
     /// An A query for `mesh`.
     const MESH_QUERY: &[u8] = b"\0\x02\x01\0\0\x01\0\0\0\0\0\0\x04mesh\0\0\x01\0\x01";
 
@@ -358,44 +378,88 @@ mod tests {
         (socket, address)
     }
 
-    #[tokio::test]
-    async fn unresponsive_upstreams_do_not_starve_mesh_names() {
-        let (_silent, resolver) = socket().await;
-        let (listener, address) = socket().await;
-        let (tasks, _endings) = tasks();
-        let counters = DnsMetrics::default();
-        let server = DnsServer {
-            clients: Arc::new([]),
-            resolvers: DnsUpstreams::from_addresses(vec![resolver]),
-            virtual_ranges: Arc::new([]),
-            counters: counters.clone(),
-            queries: Arc::new(Semaphore::new(2)),
-            forwarded: Arc::new(Semaphore::new(1)),
-            connections: Arc::new(Semaphore::new(0)),
-            drain: Drain::default(),
-            tasks: tasks.clone(),
-        };
-        tasks.spawn(server.serve_udp(listener));
-        let (client, _) = socket().await;
-        for _ in 0..2 {
-            client
-                .send_to(EXTERNAL_QUERY, address)
-                .await
-                .expect("the query is sent");
+    /// A server with one slot for forwarded queries, its client and its upstream resolver.
+    struct Fixture {
+        server: DnsServer,
+        client: UdpSocket,
+        upstream: UdpSocket,
+    }
+
+    impl Fixture {
+        async fn start() -> Self {
+            let (upstream, resolver) = socket().await;
+            let (listener, address) = socket().await;
+            let server = DnsServer {
+                clients: Arc::new([]),
+                resolvers: DnsUpstreams::from_addresses(vec![resolver]),
+                virtual_ranges: Arc::new([]),
+                counters: DnsMetrics::default(),
+                queries: Arc::new(Semaphore::new(2)),
+                forwarded: Arc::new(QuerySlots::new(1)),
+                connections: Arc::new(Semaphore::new(0)),
+                drain: Drain::default(),
+                tasks: tasks().0,
+            };
+            server.tasks.spawn(server.clone().serve_udp(listener));
+            let (client, _) = socket().await;
+            client.connect(address).await.unwrap();
+            Self {
+                server,
+                client,
+                upstream,
+            }
         }
+
+        /// Sends a query, and waits until it is forwarded. Returns a future that responds to it.
+        async fn forward(&self, query: &[u8]) -> BoxFuture<'_, ()> {
+            self.client.send(query).await.unwrap();
+            let (mut packet, proxy) = receive(&self.upstream).await;
+            packet[2] |= 0x80;
+            Box::pin(async move {
+                self.upstream.send_to(&packet, proxy).await.unwrap();
+            })
+        }
+
+        /// Asserts that the client's next response is a successful one to `query`.
+        async fn assert_answered(&self, query: &[u8]) {
+            let (response, _) = receive(&self.client).await;
+            assert_eq!(response[..2], query[..2]);
+            assert_eq!(response[3] & 0x0f, 0, "the RCODE");
+        }
+    }
+
+    async fn receive(socket: &UdpSocket) -> (Vec<u8>, SocketAddr) {
+        let mut packet = Vec::with_capacity(512);
+        let received = timeout(Duration::from_secs(10), socket.recv_buf_from(&mut packet));
+        let (_, sender) = received.await.expect("a packet arrives in time").unwrap();
+        (packet, sender)
+    }
+
+    #[tokio::test]
+    async fn unanswered_queries_starve_neither_mesh_names_nor_other_zones() {
+        let fixture = Fixture::start().await;
+        let _unanswered = fixture.forward(EXTERNAL_QUERY).await;
+        fixture.client.send(MESH_QUERY).await.unwrap();
+        fixture.assert_answered(MESH_QUERY).await;
+
+        let response = fixture.forward(OTHER_QUERY).await;
+        response.await;
+        fixture.assert_answered(OTHER_QUERY).await;
         let outcome = QueryOutcome::Dropped;
-        let dropped = || counters.queries.get(&DnsLabels { outcome }).map(|_| ());
+        let queries = &fixture.server.counters.queries;
+        let dropped = || queries.get(&DnsLabels { outcome }).map(|_| ());
         eventually("a dropped query", dropped).await;
-        client
-            .send_to(MESH_QUERY, address)
-            .await
-            .expect("the query is sent");
-        let mut response = [0; 512];
-        let received = timeout(Duration::from_secs(10), client.recv(&mut response));
-        received
-            .await
-            .expect("a response arrives in time")
-            .expect("the response is received");
-        assert_eq!(response[..2], MESH_QUERY[..2]);
+    }
+
+    #[tokio::test]
+    async fn a_late_response_arrives_without_more_queries_or_a_longer_drain() {
+        let fixture = Fixture::start().await;
+        let response = fixture.forward(EXTERNAL_QUERY).await;
+        tokio::time::sleep(Duration::from_secs(6)).await;
+        assert_eq!(fixture.server.drain.drain(Duration::from_secs(5)).await, 0);
+        response.await;
+        fixture.assert_answered(EXTERNAL_QUERY).await;
+        let repeated = fixture.upstream.try_recv(&mut [0; 512]);
+        assert!(repeated.is_err(), "the query was repeated");
     }
 }
