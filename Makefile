@@ -11,7 +11,7 @@ BINARIES := maille maille-controller maille-proxy maille-init
 BUILD := cargo build --workspace --bins --examples
 SCRIPTS := .ci/run tests/bench tests/changed tests/fuzz tests/run tests/setup tests/skew-clock \
 	tests/peers/fetch tests/peers/guest/build tests/fixtures/record docs/site/build \
-	tests/fixtures/record-log \
+	tests/fixtures/record-log tests/peers/http-stacks/curl \
 	$(addprefix cli/packaging/,build build-macos common deb dist images images-dev index installers \
 		license-report licenses man notes oci pgo publish sbom sysroot)
 # tests/setup installs tools there.
@@ -89,18 +89,25 @@ license-report:
 	@tests/setup license-report
 	@cli/packaging/license-report update
 
-# Only the qualification vets the large peers, which take minutes to compile.
+# Only the qualification vets the large peers, which take minutes to compile, and has a JDK.
 lint-scripts: LARGE := cert-manager network-policies otel-collector
 lint-scripts: setup-system
 	shellcheck $(SCRIPTS)
 	tests/peers/fetch browser
-	tests/browser/node_modules/.bin/eslint --config tests/browser/eslint.config.js cli/dashboard/src tests/browser tests/peers/grpc-js tests/peers/node
+	tests/browser/node_modules/.bin/eslint --config tests/browser/eslint.config.js cli/dashboard/src tests/browser tests/peers/grpc-js tests/peers/node tests/peers/http-stacks
 	tests/browser/node_modules/.bin/tsc --project tests/browser
-	for each in go-mux jose porcupine spiffe $(if $(MAILLE_TEST_FULL),$(LARGE)); do \
+	for each in go-mux http-stacks/go jose porcupine spiffe $(if $(MAILLE_TEST_FULL),$(LARGE)); do \
 		(cd tests/peers/$$each && $(GO_VET)) || exit; done
 	test -z "$$(gofmt -l tests/peers)"
 	tests/peers/fetch django
 	target/peers/django-venv/bin/ruff check --no-cache tests/peers/django tests/peers/socket-balancer tests/peers/spiffe-python
+	target/peers/django-venv/bin/ruff check --no-cache --extend-select ANN --target-version py311 \
+		tests/peers/http-stacks
+ifdef MAILLE_TEST_FULL
+	tests/peers/fetch http-stacks
+	javac -Xlint:all,-classfile,-path -Werror -cp 'target/peers/http-stacks/java/*' \
+		-d target/peers/http-stacks/java tests/peers/http-stacks/java/*.java
+endif
 
 # Gateway API's conformance suite. ARGS: its options, such as `--run-test=MeshBasic`, or
 # `--unmeshed-backends` for only the gateway tests, with backends that have no sidecar, or

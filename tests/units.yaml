@@ -151,6 +151,7 @@
   units:
     - {name: grpc-java-js, tier: full, peers: [grpc-java, grpc-js], tests: [mesh::grpc::full_tier]}
     - {name: applications, tier: full, peers: [dask, mongodb], tests: [mesh::hosts::full_tier]}
+    - {name: http-stacks, tier: full, class: exclusive, peers: [http-stacks], tests: [stacks]}
     - {name: overload, tier: full, class: exclusive, tests: [mesh::controllers::overload]}
     # In CI, security rotates a root under traffic, and tests the other steps of these features.
     - name: rotations
