@@ -117,9 +117,10 @@ impl WorkerContext {
         handler: H,
     ) -> impl Future<Output = ()> + use<E, H> {
         let (capacity, work) = ((self.limits, self.slots.clone()), self.drain.guard());
+        let path = stream.path();
         let io = stream.into_io();
         Box::pin(http::serve_http2(
-            io, client, capacity, work, shutdown, handler,
+            io, path, client, capacity, work, shutdown, handler,
         ))
     }
 }

@@ -1,6 +1,7 @@
 //! A client and a server that hand both ends of each stream to the test. Neither lets a stalled
 //! stream block another.
 
+mod credit;
 mod http1;
 mod http2;
 mod progress;
@@ -12,11 +13,12 @@ mod server;
 mod client;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use tokio::net::TcpSocket;
 
 pub(crate) use client::Client;
+pub(crate) use credit::CreditLog;
 pub(crate) use server::Server;
 pub(crate) use stream::{Direction, ENDLESS, MAX_MESSAGE, Pipe, Stream};
 
@@ -64,16 +66,20 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
-    pub(crate) fn allocate() -> Self {
-        let [http1, http2, tcp] = [(); 3].map(|()| maille_tests::ports::free());
+    pub(crate) fn allocate(ip: IpAddr) -> Self {
+        let [http1, http2, tcp] = [(); 3].map(|()| (ip, maille_tests::ports::free().port()).into());
         Self { http1, http2, tcp }
     }
 }
 
-fn bounded_socket() -> io::Result<TcpSocket> {
+/// Returns a socket to connect to `address`, or to listen there. Beyond loopback, bounded buffers
+/// would cap the speed.
+fn socket_for(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
-    socket.set_send_buffer_size(SOCKET_BUFFER)?;
-    socket.set_recv_buffer_size(SOCKET_BUFFER)?;
+    if address.ip().is_loopback() {
+        socket.set_send_buffer_size(SOCKET_BUFFER)?;
+        socket.set_recv_buffer_size(SOCKET_BUFFER)?;
+    }
     socket.set_nodelay(true)?;
     Ok(socket)
 }

@@ -12,6 +12,7 @@ mod pauses;
 mod resets;
 mod stalls;
 
+mod foreign;
 mod released;
 
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Streams of random protocol, size, direction and pace complete as they do without the mesh.
 //!
 //! Stalled streams resume only after all others have completed, so a stream that waits for a
-//! stalled one fails the test. `FLOW_SEED` selects the first mix. Each further one adds 1.
+//! stalled one fails the test. The applications' HTTP/2 windows must stay fixed throughout.
+//! `FLOW_SEED` selects the first mix. Each further one adds 1.
 
 mod plan;
 
@@ -29,6 +30,11 @@ async fn check(entry: Entry) -> anyhow::Result<()> {
             run(client, seed)
                 .await
                 .with_context(|| format!("FLOW_SEED={seed}, {way}"))?;
+        }
+        for credit in [&testbed.client.credit, testbed.client.server_credit()] {
+            credit
+                .ensure_fixed()
+                .with_context(|| format!("FLOW_SEED={seed}"))?;
         }
     }
     Ok(())

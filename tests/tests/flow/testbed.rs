@@ -3,6 +3,8 @@
 mod launcher;
 mod manifests;
 
+use std::net::{IpAddr, Ipv4Addr};
+
 use anyhow::ensure;
 use maille_tests::cluster::Cluster;
 use maille_tests::gateway::GATEWAY;
@@ -17,6 +19,7 @@ use crate::TIMEOUT;
 use crate::application::{Client, Listeners, Server};
 use launcher::Launcher;
 
+const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// The limit of a gateway on the streams of an HTTP/2 connection.
 const GATEWAY_STREAMS: usize = 128;
 /// Below the limit of a sidecar, so that the stream after a thousand others shares a connection.
@@ -27,6 +30,17 @@ const SIDECAR_STREAMS: usize = 600;
 pub(crate) enum Entry {
     Sidecar,
     Gateway,
+}
+
+/// What runs on the two hosts of [`Setup::start_on_hosts`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Layout {
+    /// Each application has its proxy beside it.
+    Meshed,
+    /// The client is alone on its host, and the gateway is on the server's.
+    DistantClient,
+    /// The server is alone on its host.
+    UnmeshedServer,
 }
 
 /// Declares a module with one test for each [`Entry`], which `$check` takes first. With `on_hosts`,
@@ -72,6 +86,7 @@ pub(crate) struct Setup {
     /// The number of sidecars in front of the one server.
     pub(crate) replicas: usize,
     pub(crate) connect_timeout: Option<&'static str>,
+    pub(crate) layout: Layout,
     entry: Entry,
 }
 
@@ -90,13 +105,15 @@ impl Setup {
             server: Launcher::default(),
             replicas: 1,
             connect_timeout: None,
+            layout: Layout::Meshed,
             entry,
         }
     }
 
     /// Starts the mesh on loopback.
     pub(crate) async fn start(self) -> anyhow::Result<Testbed> {
-        self.start_with(Cluster::bootstrap(1).await?).await
+        let cluster = Cluster::bootstrap(1).await?;
+        self.start_with(cluster, Handle::current()).await
     }
 
     /// Starts the mesh, and also returns the client's host and the server's.
@@ -108,12 +125,24 @@ impl Setup {
         )?;
         self.client.move_to(&client).await?;
         self.server.move_to(&server).await?;
-        Ok((self.start_with(cluster).await?, [client, server]))
+        let client_runtime = self.client.runtime.clone();
+        match self.layout {
+            Layout::Meshed => {}
+            Layout::DistantClient => self.client.move_to(&server).await?,
+            Layout::UnmeshedServer => self.replicas = 0,
+        }
+        let testbed = self.start_with(cluster, client_runtime).await?;
+        Ok((testbed, [client, server]))
     }
 
-    async fn start_with(self, cluster: Cluster) -> anyhow::Result<Testbed> {
+    async fn start_with(self, cluster: Cluster, client_runtime: Handle) -> anyhow::Result<Testbed> {
         proc_stats::raise_open_files()?;
-        let (listeners, application) = (Listeners::allocate(), Listeners::allocate());
+        let [listeners, application] = match self.layout {
+            Layout::Meshed => [LOOPBACK, LOOPBACK],
+            Layout::DistantClient => [self.client.address, self.server.address],
+            Layout::UnmeshedServer => [LOOPBACK, self.server.address],
+        }
+        .map(Listeners::allocate);
         let (spec, manifest, streams) = match self.entry {
             Entry::Sidecar => (
                 SidecarSpec::client(NAMESPACE, manifests::CALLER),
@@ -127,6 +156,9 @@ impl Setup {
             ),
         };
         let mut objects = vec![manifests::service(), manifest];
+        if self.layout == Layout::UnmeshedServer {
+            objects.push(manifests::unmeshed_server(application));
+        }
         if let Some(timeout) = self.connect_timeout {
             objects.push(policy(
                 manifests::SERVICE,
@@ -151,7 +183,7 @@ impl Setup {
         let entry = self.client.launch(&cluster, spec).await?;
         entry.wait_for_ack(&cluster, index).await?;
         Ok(Testbed {
-            client: Client::new(server, listeners, self.client.runtime, streams),
+            client: Client::new(server, listeners, client_runtime, streams),
             entry,
             replicas,
             _cluster: cluster,
@@ -172,7 +204,7 @@ impl Testbed {
 /// Starts a server, and returns a client that reaches it without a mesh.
 pub(crate) fn direct_client() -> anyhow::Result<Client> {
     proc_stats::raise_open_files()?;
-    let listeners = Listeners::allocate();
+    let listeners = Listeners::allocate(LOOPBACK);
     let server = Server::start(listeners)?;
     Ok(Client::new(
         server,

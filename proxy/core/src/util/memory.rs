@@ -11,8 +11,10 @@ const MIN_STALLED_STREAMS: usize = 1_024;
 const MIN_SOCKET_BUFFER: usize = 32 * 1024;
 /// A larger one would be no faster.
 const MAX_SOCKET_BUFFER: usize = 256 * 1024;
-/// A stalled stream's task, window and last read, with its part of the shared budgets.
-const STREAM_OVERHEAD: usize = 96 * 1024;
+/// HTTP/2's default, rounded up. A client may use that much before it has received any setting.
+pub const MIN_STREAM_WINDOW: usize = 64 * 1024;
+/// A stalled stream's task and last read.
+const STREAM_OVERHEAD: usize = 48 * 1024;
 
 static PLAN: LazyLock<Option<MemoryPlan>> = LazyLock::new(|| {
     let limit = xds_api::runtime::memory::limit(Path::new("/")).ok()??;
@@ -24,6 +26,7 @@ static STALLED: [AtomicUsize; 2] = [const { AtomicUsize::new(0) }; 2];
 #[derive(Debug, Clone, Copy)]
 struct MemoryPlan {
     socket_buffer: usize,
+    stream_window: usize,
     max_stalled: usize,
 }
 
@@ -31,9 +34,13 @@ impl MemoryPlan {
     fn new(limit: usize) -> Self {
         let socket_buffer =
             (limit / 4 / MIN_STALLED_STREAMS).clamp(MIN_SOCKET_BUFFER, MAX_SOCKET_BUFFER);
+        let stream_window = socket_buffer.max(MIN_STREAM_WINDOW);
+        // The costliest stream fills a window, and a socket's send queue of half a buffer.
+        let stream = stream_window + socket_buffer / 2 + STREAM_OVERHEAD;
         Self {
             socket_buffer,
-            max_stalled: (limit / (socket_buffer + STREAM_OVERHEAD)).max(MIN_STALLED_STREAMS),
+            stream_window,
+            max_stalled: (limit / stream).max(MIN_STALLED_STREAMS),
         }
     }
 }
@@ -41,6 +48,11 @@ impl MemoryPlan {
 /// Returns the bytes that a socket should buffer in one direction, if memory is limited.
 pub(super) fn socket_buffer() -> Option<usize> {
     PLAN.map(|plan| plan.socket_buffer)
+}
+
+/// Returns the HTTP/2 window that every stream can fill without exceeding the plan.
+pub fn stream_window() -> usize {
+    PLAN.map_or(MAX_SOCKET_BUFFER, |plan| plan.stream_window)
 }
 
 /// Returns whether new streams must be refused, because stalled ones fill the memory.
@@ -86,11 +98,20 @@ mod tests {
     fn more_memory_gives_larger_buffers_and_more_streams() {
         let plans = [64, 128, 512, 4_096].map(|mebibytes| {
             let plan = MemoryPlan::new(mebibytes << 20);
-            (plan.socket_buffer >> 10, plan.max_stalled)
+            (
+                plan.socket_buffer >> 10,
+                plan.stream_window >> 10,
+                plan.max_stalled,
+            )
         });
         assert_eq!(
             plans,
-            [(32, 1_024), (32, 1_024), (128, 2_340), (256, 11_915)]
+            [
+                (32, 64, 1_024),
+                (32, 64, 1_024),
+                (128, 128, 2_184),
+                (256, 256, 9_709)
+            ]
         );
     }
 }

@@ -129,6 +129,7 @@ async fn serve_http2(
 ) {
     let shared = &client.server.shared;
     let is_flooded = Arc::new(AtomicBool::new(false));
+    let path = stream.path();
     let io = InspectReader::new(stream.into_io(), {
         let (watch, is_flooded) = (watch.clone(), is_flooded.clone());
         let mut detector = FloodDetector::new();
@@ -140,7 +141,7 @@ async fn serve_http2(
     });
     let capacity = (request_limits(shared.limits), shared.slots.clone());
     let (work, idle) = (shared.drain.guard(), watch.idle());
-    let serving = http::serve_http2(io, ClientKind::Edge, capacity, work, idle, handler);
+    let serving = http::serve_http2(io, path, ClientKind::Edge, capacity, work, idle, handler);
     // This needs no waker, because it is polled after the future that sets the flag.
     let flooded = poll_fn(|_| {
         if is_flooded.load(Relaxed) {

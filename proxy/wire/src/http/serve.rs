@@ -29,6 +29,7 @@ use tokio::sync::{Notify, SemaphorePermit};
 /// has begun or `shutdown` has completed, it takes no new request.
 pub async fn serve_http2(
     io: impl AsyncRead + AsyncWrite + Unpin,
+    path: Option<transport::TcpPath>,
     client: transport::ClientKind,
     (limits, slots): (HttpLimits, SharedSlots),
     work: DrainGuard,
@@ -47,7 +48,7 @@ pub async fn serve_http2(
             () = server.closing.notified() => {}
         }
     };
-    let result = transport::serve(io, None, client, limits, work, shutdown, |it| {
+    let result = transport::serve(io, path, client, limits, work, shutdown, |it| {
         server.admit(it)
     })
     .await;

@@ -2,6 +2,7 @@
 
 use super::transport::Transport;
 use crate::tls::AbortableSocket;
+use crate::transport::TcpPath;
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -74,6 +75,11 @@ impl Stream {
             Transport::Tcp(socket) => Some(AbortableSocket::after_reading(socket, self.unread)),
             _ => None,
         }
+    }
+
+    /// Returns the addresses of the TCP connection, or `None` in a tunnel.
+    pub fn path(&self) -> Option<TcpPath> {
+        TcpPath::of(self.transport.socket()?)
     }
 
     /// Converts the stream for a library that reads into its own buffer.

@@ -3,7 +3,7 @@
 use super::batch::batch_writes;
 use super::bulk::{BulkState, BulkTransfers, StreamMeter};
 use super::driver::Driver;
-use super::flow_control::{Inboxes, InputMeter, MESH_BUDGET, WindowTuner, Windows};
+use super::flow_control::{ForeignCredit, Inboxes, InputMeter, MESH_BUDGET, WindowTuner};
 use super::keepalive::{ClientPings, PingWatch};
 use super::liveness::{Activity, Silence};
 use super::peer::{Peer, TcpPath};
@@ -45,6 +45,8 @@ pub struct Connection {
     server: ServerKind,
     state: Mutex<LoadState>,
     inboxes: Arc<Inboxes>,
+    /// Set unless the server is a sidecar.
+    credit: Option<Arc<Mutex<ForeignCredit>>>,
     reads: Arc<Reads>,
     /// Notified at each tick while the server is unresponsive.
     silence: Notify,
@@ -100,7 +102,7 @@ impl Connection {
         Self::open_on_path(io, None, server, limits, tasks).await
     }
 
-    /// Like [`Self::open`], with the frame size that suits `path`.
+    /// Like [`Self::open`], with the frame size and the windows that suit `path`.
     pub(super) async fn open_on_path<I>(
         io: I,
         path: Option<TcpPath>,
@@ -120,6 +122,10 @@ impl Connection {
             }
         });
         let (io, flusher) = batch_writes(io, InputMeter::of_server());
+        let windows = match server {
+            ServerKind::Proxy => WindowTuner::for_sidecar(inboxes.clone()),
+            ServerKind::Other => WindowTuner::for_foreign(inboxes.clone(), &MESH_BUDGET, path),
+        };
         let mut builder = h2::client::Builder::new();
         match server {
             ServerKind::Proxy => builder.max_frame_size(TcpPath::frame_size(path)),
@@ -128,8 +134,8 @@ impl Connection {
                 .max_frame_size(MAX_APPLICATION_FRAME_SIZE),
         };
         let (send, http2) = builder
-            .initial_window_size(Windows::INITIAL.stream)
-            .initial_connection_window_size(Windows::INITIAL.connection)
+            .initial_window_size(windows.stream_window())
+            .initial_connection_window_size(windows.connection_window())
             .max_header_list_size(max_header_list_size(limits, server != ServerKind::Other))
             .data_frame_budget(SMALL_FRAME_BUDGET)
             // `h2` counts these resets over the connection's lifetime, which may be months.
@@ -137,7 +143,6 @@ impl Connection {
             .enable_push(false)
             .handshake(io)
             .await?;
-        let windows = WindowTuner::new(&MESH_BUDGET, inboxes.clone());
         let connection = Arc::new(Self {
             send,
             server,
@@ -151,6 +156,7 @@ impl Connection {
                 clients: PingWatch::default(),
             }),
             inboxes,
+            credit: windows.foreign_credit(),
             reads,
             silence: Notify::new(),
             waiting: AtomicU32::new(0),
@@ -167,6 +173,11 @@ impl Connection {
     pub(crate) fn lease(self: &Arc<Self>) -> Option<StreamLease> {
         let mut state = self.state();
         if !self.accepts_streams(&state) {
+            return None;
+        }
+        if let Some(credit) = &self.credit
+            && !credit.lock().try_open_stream()
+        {
             return None;
         }
         state.streams += 1;
@@ -312,6 +323,9 @@ impl Drop for WaitingGuard<'_> {
 
 impl Drop for StreamLease {
     fn drop(&mut self) {
+        if let Some(credit) = &self.connection.credit {
+            credit.lock().close_stream();
+        }
         let mut state = self.connection.state();
         state.streams -= 1;
         if state.streams == 0 {

@@ -89,6 +89,9 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Driver<I> {
         if connection.close_if_idle() {
             return Some("idle");
         }
+        if self.windows.is_retired() {
+            connection.close();
+        }
         let is_sidecar = connection.server() != ServerKind::Other;
         match self.liveness.tick(connection.take_activity(), is_sidecar) {
             Some(LivenessAction::Close) => return Some("a client's keepalive ping timed out"),

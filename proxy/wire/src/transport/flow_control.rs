@@ -1,29 +1,33 @@
 //! HTTP/2 flow control for received data.
 //!
-//! Bytes that wait for a reader never count against their connection's window, so no stream can
-//! block another. Stream windows bound the memory instead. Every stream may hold a small minimum.
-//! A connection borrows the rest, in flight or unread, from a budget of the process. Its stream
-//! window grows with the bandwidth-delay product, within half of the budget that is still free.
-//! The window shrinks again as readers stall, and to the minimum once the budget is used up.
+//! Bytes that wait for a reader do not count against their connection's window, so that no stream
+//! blocks another. Stream windows bound the memory instead. Large ones, which a distant sender
+//! needs, come from a budget of the process.
 //!
-//! `backlog` measures, `windows` decides, and [`WindowTuner`] applies each decision.
+//! `backlog` and `demand` measure. `sidecar` chooses the windows for another Maille proxy, and
+//! `foreign` those for any other program, which never shrink. [`WindowTuner`] applies them.
 
 mod backlog;
 mod budget;
 mod demand;
 mod input;
 mod settings;
-mod windows;
+mod sidecar;
+mod foreign;
 
 pub(super) use backlog::Inbox;
 pub(crate) use backlog::Inboxes;
 pub(super) use budget::{EDGE_BUDGET, MESH_BUDGET};
+pub(super) use foreign::ForeignCredit;
 pub(super) use input::InputMeter;
-pub(super) use windows::Windows;
 
-use budget::{Reservation, WindowBudget};
+use super::peer::TcpPath;
+use budget::WindowBudget;
 use demand::BdpEstimator;
+use parking_lot::Mutex;
+use proxy_core::util::memory;
 use settings::{StreamWindow, WindowControl};
+use sidecar::SidecarCredit;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Context;
@@ -31,43 +35,108 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
 /// The input after which the windows are checked. A stream that fills its first window causes that.
-const CHECK_AFTER: usize = Windows::INITIAL.stream as usize;
+const CHECK_AFTER: usize = memory::MIN_STREAM_WINDOW;
 /// Added to that for each stream, because a check visits them all.
 const CHECK_AFTER_PER_STREAM: usize = 1024;
+/// The part of a connection's window for the bytes that arrive between two checks.
+const CHECK_MARGIN: usize = 256 * 1024;
 /// The interval of checks without input. Readers resume, and other connections need the budget.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Twice Linux's largest default send buffer, so that TCP limits a transfer first.
+const MAX_STREAM_WINDOW: usize = 8 * 1024 * 1024;
+/// RFC 9113 §6.9.1.
+const MAX_WINDOW: usize = (1 << 31) - 1;
+
+/// Returns a connection window that stays open while each of `streams` holds `per_stream` unread
+/// bytes, and all together hold `borrowed` more.
+fn connection_window(streams: usize, per_stream: usize, borrowed: usize) -> u32 {
+    let window = streams * (per_stream + 2 * CHECK_AFTER_PER_STREAM) + borrowed + CHECK_MARGIN;
+    window.min(MAX_WINDOW) as u32
+}
+
+/// The rules for the windows of a connection, by its peer.
+#[derive(Debug)]
+enum Credit {
+    Sidecar(SidecarCredit),
+    Foreign {
+        /// Shared with the code that opens streams.
+        credit: Arc<Mutex<ForeignCredit>>,
+        /// Whether the peer is on this host, and so cannot be distant however slowly it responds.
+        is_local: bool,
+    },
+}
 
 /// Adjusts the windows of one connection.
 #[derive(Debug)]
 pub(super) struct WindowTuner {
     inboxes: Arc<Inboxes>,
-    reservation: Reservation,
+    credit: Credit,
     demand: BdpEstimator,
     stream_window: StreamWindow,
-    connection_window: u32,
     /// The input since the last check, and the amount that causes the next.
     received: usize,
     check_after: usize,
-    /// False from a reduction until the next recheck, so that SETTINGS frames stay rare.
-    may_grow: bool,
     /// An idle connection has no timer.
     recheck: Option<Pin<Box<Sleep>>>,
 }
 
 impl WindowTuner {
-    /// Creates the tuner of a connection that has opened with [`Windows::INITIAL`].
-    pub(super) fn new(budget: &'static WindowBudget, inboxes: Arc<Inboxes>) -> Self {
+    /// Creates the tuner of a connection with another Maille proxy.
+    pub(super) fn for_sidecar(inboxes: Arc<Inboxes>) -> Self {
+        let credit = Credit::Sidecar(SidecarCredit::new(&MESH_BUDGET));
+        Self::new(inboxes, credit, sidecar::INITIAL_STREAM_WINDOW)
+    }
+
+    /// Creates the tuner of a connection with any other program. `path` is `None` in a tunnel.
+    pub(super) fn for_foreign(
+        inboxes: Arc<Inboxes>,
+        budget: &'static WindowBudget,
+        path: Option<TcpPath>,
+    ) -> Self {
+        let window = memory::stream_window();
+        let credit = Credit::Foreign {
+            credit: Arc::new(Mutex::new(ForeignCredit::new(budget, window))),
+            is_local: path.is_some_and(TcpPath::is_local),
+        };
+        Self::new(inboxes, credit, window)
+    }
+
+    fn new(inboxes: Arc<Inboxes>, credit: Credit, stream_window: usize) -> Self {
         Self {
             inboxes,
-            reservation: Reservation::new(budget),
+            credit,
             demand: BdpEstimator::new(Instant::now()),
-            stream_window: StreamWindow::new(Windows::INITIAL.stream),
-            connection_window: Windows::INITIAL.connection,
+            stream_window: StreamWindow::new(stream_window as u32),
             received: 0,
             check_after: CHECK_AFTER,
-            may_grow: true,
             recheck: None,
         }
+    }
+
+    /// Returns the window of each stream. The handshake must announce the first one.
+    pub(super) fn stream_window(&self) -> u32 {
+        self.stream_window.target()
+    }
+
+    /// Returns the connection's window, with which the handshake must start too.
+    pub(super) fn connection_window(&self) -> u32 {
+        match &self.credit {
+            Credit::Sidecar(credit) => credit.connection_window(),
+            Credit::Foreign { credit, .. } => credit.lock().connection_window(),
+        }
+    }
+
+    /// Returns the credit in which a client must count its streams, unless the peer is a sidecar.
+    pub(super) fn foreign_credit(&self) -> Option<Arc<Mutex<ForeignCredit>>> {
+        match &self.credit {
+            Credit::Sidecar(_) => None,
+            Credit::Foreign { credit, .. } => Some(credit.clone()),
+        }
+    }
+
+    /// Returns whether later streams must use another connection.
+    pub(super) fn is_retired(&self) -> bool {
+        matches!(&self.credit, Credit::Foreign { credit, .. } if credit.lock().is_retired())
     }
 
     /// Call this after every poll of the connection.
@@ -79,9 +148,10 @@ impl WindowTuner {
     ) {
         self.received += input.take_received();
         let is_acknowledged = self.stream_window.synchronize(connection, context);
-        input.awaits_reduction = self.stream_window.has_sent_reduction();
         let has_expired = self.recheck.take_if(|timer| timer.is_elapsed()).is_some();
-        self.may_grow |= has_expired;
+        if has_expired && let Credit::Sidecar(credit) = &mut self.credit {
+            credit.allow_growth();
+        }
         if is_acknowledged {
             self.inboxes.flush_window_updates();
         }
@@ -91,50 +161,53 @@ impl WindowTuner {
     }
 
     fn check(&mut self, connection: &mut impl WindowControl, context: &mut Context<'_>) {
-        let (received, current) = (
-            std::mem::take(&mut self.received),
-            self.stream_window.target(),
-        );
-        let backlog = self.inboxes.sweep(current);
+        let received = std::mem::take(&mut self.received);
+        let window = &mut self.stream_window;
+        let backlog = self.inboxes.sweep(window.target());
         self.check_after = CHECK_AFTER + backlog.streams * CHECK_AFTER_PER_STREAM;
-        let round_trip = self.stream_window.round_trip();
+        let round_trip = window.round_trip();
         let demand = self.demand.update(received, round_trip, Instant::now());
-        let windows = Windows::choose(demand, &backlog, self.reservation.headroom());
 
-        if windows.stream < current || self.may_grow {
-            self.may_grow = windows.stream >= current;
-            if self.stream_window.set_target(windows.stream) {
-                tracing::debug!(
-                    ?windows,
-                    ?backlog,
-                    ?round_trip,
-                    "changing the stream window"
-                );
-                context.waker().wake_by_ref();
+        let was_due = window.is_due();
+        let is_at_rest = match &mut self.credit {
+            Credit::Sidecar(credit) => {
+                credit.update(window, demand, &backlog);
+                credit.is_at_rest(window) && demand.is_none()
             }
+            Credit::Foreign { credit, is_local } => {
+                let mut credit = credit.lock();
+                credit.update(demand.unwrap_or(0), window.is_peer_distant(), &backlog);
+                if !*is_local {
+                    window.set_target(credit.stream_window());
+                }
+                credit.is_at_rest()
+            }
+        };
+        if window.is_due() && !was_due {
+            tracing::debug!(
+                window = window.target(),
+                ?backlog,
+                ?round_trip,
+                "changing the stream window"
+            );
+            context.waker().wake_by_ref();
         }
-        if self.stream_window.is_shrinking() {
-            // Until the peer applies the smaller window, only the connection's bounds the memory.
-            self.connection_window = self.connection_window.min(windows.connection);
-            self.reservation.raise_to(windows.borrowed);
-        } else {
-            self.connection_window = windows.connection;
-            self.reservation.set(windows.borrowed);
-        }
-        connection.set_connection_window(self.connection_window);
+        connection.set_connection_window(self.connection_window());
 
-        let is_initial = self.stream_window.target() == Windows::INITIAL.stream;
-        let is_idle = is_initial && demand.is_none() && backlog.bytes == 0 && self.may_grow;
-        if !is_idle && self.recheck.is_none() {
-            let timer = self
-                .recheck
-                .insert(Box::pin(tokio::time::sleep(RECHECK_INTERVAL)));
-            // One poll registers the task, which never changes. It must not be skipped for
-            // fairness.
-            let mut timer = tokio::task::unconstrained(timer);
-            if Pin::new(&mut timer).poll(context).is_ready() {
-                context.waker().wake_by_ref();
-            }
+        if !is_at_rest || backlog.bytes > 0 {
+            self.schedule_recheck(context);
+        }
+    }
+
+    fn schedule_recheck(&mut self, context: &mut Context<'_>) {
+        if self.recheck.is_some() {
+            return;
+        }
+        let timer = Box::pin(tokio::time::sleep(RECHECK_INTERVAL));
+        // One poll registers the task, which never changes. It must not be skipped for fairness.
+        let mut timer = tokio::task::unconstrained(self.recheck.insert(timer));
+        if Pin::new(&mut timer).poll(context).is_ready() {
+            context.waker().wake_by_ref();
         }
     }
 

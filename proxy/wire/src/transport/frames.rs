@@ -5,8 +5,6 @@ pub(super) const PREFACE: usize = 24;
 pub(super) const FRAME_HEADER: usize = 9;
 pub(super) const HEADERS: u8 = 0x1;
 const PING: u8 = 0x6;
-const CONTINUATION: u8 = 0x9;
-const END_HEADERS: u8 = 0x4;
 const ACK: u8 = 0x1;
 
 /// The header of a frame (RFC 9113 §4.1).
@@ -52,23 +50,15 @@ impl FrameScanner {
         }
     }
 
-    /// Returns whether a frame could be inserted here (RFC 9113 §4.3).
-    pub(super) fn allows_new_frame(&self) -> bool {
-        let [_, _, _, kind, flags, ..] = self.header;
-        let is_in_block = matches!(kind, HEADERS | CONTINUATION) && flags & END_HEADERS == 0;
-        self.skip == 0 && self.filled == 0 && !is_in_block
-    }
-
     /// Scans the next bytes, and returns the number of frames that satisfy `is_counted`.
     pub fn count(&mut self, bytes: &[u8], is_counted: impl Fn(FrameHeader) -> bool) -> u32 {
         let mut frames = 0;
-        self.scan(bytes, |frame, _| frames += u32::from(is_counted(frame)));
+        self.scan(bytes, |frame| frames += u32::from(is_counted(frame)));
         frames
     }
 
-    /// Scans the next bytes, and visits each frame whose header ends in them, with that position.
-    pub(super) fn scan(&mut self, mut bytes: &[u8], mut visit: impl FnMut(FrameHeader, usize)) {
-        let length = bytes.len();
+    /// Scans the next bytes, and visits each frame whose header ends in them.
+    pub(super) fn scan(&mut self, mut bytes: &[u8], mut visit: impl FnMut(FrameHeader)) {
         while bytes.len() > self.skip {
             bytes = &bytes[std::mem::take(&mut self.skip)..];
             if let (0, Some((header, rest))) = (self.filled, bytes.split_first_chunk()) {
@@ -80,14 +70,11 @@ impl FrameScanner {
             if self.filled == 0 {
                 let [high, middle, low, kind, flags, stream @ ..] = self.header;
                 let stream = u32::from_be_bytes(stream);
-                visit(
-                    FrameHeader {
-                        kind,
-                        flags,
-                        stream,
-                    },
-                    length - bytes.len(),
-                );
+                visit(FrameHeader {
+                    kind,
+                    flags,
+                    stream,
+                });
                 self.skip = u32::from_be_bytes([0, high, middle, low]) as usize;
             }
         }

@@ -8,12 +8,13 @@ use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::net::TcpStream;
 
 /// The retransmissions that mark a host as unreachable. A single one may follow an ordinary loss.
 const UNREACHABLE_AFTER: u8 = 2;
 /// The round-trip time of a distant peer. Within a region, queues drain and losses are repaired
 /// quickly, so more connections would only cost memory and batching.
-const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(5);
+pub(super) const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(5);
 /// The frame size and the kernel's send queue on a distant path. A new stream waits behind both,
 /// and a lossy path sends about this much in a round trip. HTTP/2 allows no lower frame size.
 const DISTANT_QUEUE: u32 = 16 * 1024;
@@ -45,8 +46,7 @@ pub struct TcpPath {
 
 impl TcpPath {
     /// Returns `None` if the connection has been reset.
-    fn of(socket: &AbortableSocket) -> Option<Self> {
-        let socket = socket.get_ref();
+    pub(crate) fn of(socket: &TcpStream) -> Option<Self> {
         Some(Self {
             local: socket.local_addr().ok()?,
             remote: socket.peer_addr().ok()?,
@@ -57,7 +57,7 @@ impl TcpPath {
     /// Returns a socket's path, and shortens its send queues if the other host is distant. Data
     /// then waits in `h2`, where streams take turns.
     pub fn tune<D>(socket: &AbortableSocket, tls: &mut ConnectionCommon<D>) -> Option<Self> {
-        let mut path = Self::of(socket)?;
+        let mut path = Self::of(socket.get_ref())?;
         path.has_short_queues = path.is_distant();
         if path.has_short_queues {
             net::limit_unsent(socket.get_ref(), DISTANT_QUEUE);
@@ -73,6 +73,12 @@ impl TcpPath {
         } else {
             MAX_FRAME_SIZE
         }
+    }
+
+    /// Returns whether the peer is on this host.
+    pub(super) fn is_local(self) -> bool {
+        let peer = self.remote.ip().to_canonical();
+        peer.is_loopback() || net::is_local(peer)
     }
 
     /// Returns whether the other host is far away. False if that is unknown.

@@ -321,8 +321,10 @@ impl Http2Pool {
                 let address = stream
                     .peer_addr()
                     .map_err(|error| ConnectError::Closed(error.kind()))?;
+                let path = TcpPath::of(&stream);
+                let server = ServerKind::Other;
                 let opened =
-                    Connection::open(stream, ServerKind::Other, &self.limits, &self.tasks).await;
+                    Connection::open_on_path(stream, path, server, &self.limits, &self.tasks).await;
                 (opened.map_err(handshake_error(address))?, None)
             }
             Connector::External(connector) => {

@@ -8,7 +8,7 @@ mod repaired_io;
 pub(super) use heads::{QueuedHead, QueuedHeads};
 
 use super::batch::{BatchFlusher, BatchedIo, batch_writes};
-use super::flow_control::{EDGE_BUDGET, Inboxes, InputMeter, MESH_BUDGET, WindowTuner, Windows};
+use super::flow_control::{EDGE_BUDGET, Inboxes, InputMeter, MESH_BUDGET, WindowTuner};
 use super::keepalive::ClientPings;
 use super::peer::TcpPath;
 use super::receive::RecvBody;
@@ -74,8 +74,6 @@ fn builder(client: ClientKind, path: Option<TcpPath>, limits: &HttpLimits) -> h2
     let mut builder = h2::server::Builder::new();
     let is_sidecar = client == ClientKind::Proxy;
     builder
-        .initial_window_size(Windows::INITIAL.stream)
-        .initial_connection_window_size(Windows::INITIAL.connection)
         .max_header_list_size(max_header_list_size(limits, is_sidecar))
         .data_frame_budget(SMALL_FRAME_BUDGET)
         .enable_connect_protocol();
@@ -101,8 +99,18 @@ fn builder(client: ClientKind, path: Option<TcpPath>, limits: &HttpLimits) -> h2
     builder
 }
 
+fn window_tuner(client: ClientKind, path: Option<TcpPath>, inboxes: Arc<Inboxes>) -> WindowTuner {
+    match client {
+        ClientKind::Proxy => WindowTuner::for_sidecar(inboxes),
+        ClientKind::Workload | ClientKind::Unknown => {
+            WindowTuner::for_foreign(inboxes, &MESH_BUDGET, path)
+        }
+        ClientKind::Edge => WindowTuner::for_foreign(inboxes, &EDGE_BUDGET, path),
+    }
+}
+
 /// Serves a connection until the peer closes it. A drain or `closing` starts a graceful shutdown,
-/// which accepts no new streams and finishes those in flight, unless `path` becomes unreachable.
+/// which accepts no new streams and finishes those in flight, unless a sidecar's `path` breaks.
 pub async fn serve<I, H, F>(
     io: I,
     path: Option<TcpPath>,
@@ -117,8 +125,7 @@ where
     H: Fn(ServerStream) -> F,
     F: Future<Output = ()>,
 {
-    let is_sidecar = client == ClientKind::Proxy;
-    let (io, flusher) = batch_writes(io, InputMeter::of_client(is_sidecar));
+    let (io, flusher) = batch_writes(io, InputMeter::of_client());
     {
         let mut serving = pin!(serve_streams(
             (io, &flusher),
@@ -157,18 +164,15 @@ where
     F: Future<Output = ()>,
 {
     let inboxes = Arc::new(Inboxes::default());
-    let budget = if client == ClientKind::Edge {
-        &EDGE_BUDGET
-    } else {
-        &MESH_BUDGET
-    };
-    let mut windows = WindowTuner::new(budget, inboxes.clone());
+    let mut windows = window_tuner(client, path, inboxes.clone());
     let pings = ClientPings::default();
     let heads = QueuedHeads::default();
     let io = heads.observe(pings.observe(io, client));
     // Only a gateway may change a target. A sidecar must forward it as it is.
     let io = RepairedIo::new(io, client == ClientKind::Edge);
     let mut connection = builder(client, path, &limits)
+        .initial_window_size(windows.stream_window())
+        .initial_connection_window_size(windows.connection_window())
         .handshake::<_, Bytes>(io)
         .await?;
     let mut streams = FuturesUnordered::new();
@@ -182,13 +186,20 @@ where
         tokio::time::sleep_until(opened + FIRST_REQUEST_GRACE).await;
         is_drain
     });
-    let (mut is_closing, mut watch) = (false, None::<Box<ClosingWatch>>);
+    let mut is_closing = false;
+    let mut is_retired = false;
+    let mut watch = None::<Box<ClosingWatch>>;
     loop {
         let accepting = poll_fn(|context| {
             let accepted = connection.poll_accept(context);
             // The data of a stream is measured only once the stream is accepted.
             if accepted.is_pending() {
                 windows.adjust(&mut connection, &mut flusher.input(), context);
+                if !is_retired && windows.is_retired() {
+                    is_retired = true;
+                    connection.graceful_shutdown();
+                    context.waker().wake_by_ref();
+                }
             }
             if let Some(watch) = watch.as_mut().filter(|_| accepted.is_pending())
                 && watch
@@ -214,7 +225,9 @@ where
             },
             is_drain = &mut shutdown, if !is_closing => {
                 is_closing = true;
-                watch = path.map(|path| Box::new(ClosingWatch::new(path, is_drain)));
+                if client == ClientKind::Proxy {
+                    watch = path.map(|path| Box::new(ClosingWatch::new(path, is_drain)));
+                }
                 connection.graceful_shutdown();
             }
         }

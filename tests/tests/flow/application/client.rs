@@ -17,7 +17,7 @@ use super::http1::{self, SocketWriter};
 use super::http2::{self, CONNECTION_WINDOW, DATA_FRAME_BUDGET, FrameReader, FrameWriter};
 use super::progress::Progress;
 use super::stream::{Cursor, Reader, Writer};
-use super::{Direction, ENDLESS, Listeners, Pipe, Protocol, Server, Stream, bounded_socket};
+use super::{CreditLog, Direction, ENDLESS, Listeners, Pipe, Protocol, Server, Stream, socket_for};
 
 static NEXT_STREAM: AtomicUsize = AtomicUsize::new(0);
 
@@ -26,6 +26,8 @@ type Ends = [(Writer, Reader); 2];
 
 pub(crate) struct Client {
     pub(crate) progress: Progress,
+    /// The credit for HTTP/2 uploads.
+    pub(crate) credit: CreditLog,
     server: Arc<Server>,
     listeners: Listeners,
     /// Runs in the network namespace of `listeners`.
@@ -44,12 +46,33 @@ impl Client {
     ) -> Self {
         Self {
             progress: Progress::default(),
+            credit: CreditLog::default(),
             server,
             listeners,
             runtime,
             streams_per_connection,
             http2_slots: Mutex::default(),
         }
+    }
+
+    /// Returns a client on the same host that connects to the server's own addresses.
+    pub(crate) fn without_proxies(&self) -> Self {
+        Self::new(
+            self.server.clone(),
+            self.server.listeners,
+            self.runtime.clone(),
+            self.streams_per_connection,
+        )
+    }
+
+    /// Returns the credit for the server's HTTP/2 responses.
+    pub(crate) fn server_credit(&self) -> &CreditLog {
+        &self.server.credit
+    }
+
+    /// Makes the next HTTP/2 stream open a new connection, as after a GOAWAY.
+    pub(crate) async fn abandon_http2_connection(&self) {
+        self.http2_slots.lock().await.clear();
     }
 
     /// Opens a stream for an upload and a download of these sizes. Returns once the server has it.
@@ -170,10 +193,11 @@ impl Client {
         if let Some(slot) = slots.pop() {
             return Ok(slot);
         }
+        let socket = self.connect(self.listeners.http2).await?;
         let (slot, connection) = h2::client::Builder::new()
             .initial_connection_window_size(CONNECTION_WINDOW)
             .data_frame_budget(DATA_FRAME_BUDGET)
-            .handshake(self.connect(self.listeners.http2).await?)
+            .handshake(self.credit.observe(socket, 0))
             .await?;
         tokio::spawn(connection);
         slots.resize(self.streams_per_connection - 1, slot.clone());
@@ -181,7 +205,7 @@ impl Client {
     }
 
     async fn connect(&self, address: SocketAddr) -> anyhow::Result<TcpStream> {
-        let connect = async move { bounded_socket()?.connect(address).await };
+        let connect = async move { socket_for(address)?.connect(address).await };
         Ok(self.runtime.spawn(connect).await??)
     }
 }

@@ -12,9 +12,10 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::{Mutex, oneshot};
 
+use super::credit::{CreditLog, PREFACE};
 use super::http1::{self, SocketReader};
 use super::http2::{CONNECTION_WINDOW, DATA_FRAME_BUDGET};
-use super::{Listeners, bounded_socket};
+use super::{Listeners, socket_for};
 
 /// Enough for all streams of a test at once.
 const BACKLOG: u32 = 1_024;
@@ -38,7 +39,8 @@ impl<T> Arrivals<T> {
 
 /// A server that runs as long as its runtime.
 pub(crate) struct Server {
-    listeners: Listeners,
+    pub(super) listeners: Listeners,
+    pub(super) credit: CreditLog,
     pub(super) sockets: Arrivals<(SocketReader, OwnedWriteHalf)>,
     pub(super) streams: Arrivals<(RecvStream, SendResponse<Bytes>)>,
 }
@@ -47,6 +49,7 @@ impl Server {
     pub(crate) fn start(listeners: Listeners) -> anyhow::Result<Arc<Self>> {
         let server = Arc::new(Self {
             listeners,
+            credit: CreditLog::default(),
             sockets: Arrivals(Mutex::default()),
             streams: Arrivals(Mutex::default()),
         });
@@ -60,7 +63,7 @@ impl Server {
     }
 
     fn listen(self: Arc<Self>, address: SocketAddr) -> anyhow::Result<()> {
-        let socket = bounded_socket()?;
+        let socket = socket_for(address)?;
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;
         let listener = socket.listen(BACKLOG)?;
@@ -88,7 +91,7 @@ impl Server {
         let mut connection = h2::server::Builder::new()
             .initial_connection_window_size(CONNECTION_WINDOW)
             .data_frame_budget(DATA_FRAME_BUDGET)
-            .handshake(socket)
+            .handshake(self.credit.observe(socket, PREFACE))
             .await?;
         while let Some((request, respond)) = connection.accept().await.transpose()? {
             let (head, body) = request.into_parts();

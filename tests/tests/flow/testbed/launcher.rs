@@ -19,7 +19,7 @@ pub(crate) struct Launcher {
     pub(crate) cgroup: Option<PathBuf>,
     /// Runs in the network namespace of the proxy and its application.
     pub(super) runtime: Handle,
-    address: IpAddr,
+    pub(super) address: IpAddr,
 }
 
 impl Default for Launcher {
@@ -57,6 +57,9 @@ impl Launcher {
             config["workload"]["addresses"] = json!([self.address]);
             config["listen"]["mesh"] = json!([mesh]);
             config["listen"]["metrics"] = json!([metrics]);
+            if role == "gateway" && !self.address.is_loopback() {
+                config["gateway"]["listen"] = json!([Ipv4Addr::UNSPECIFIED]);
+            }
             // A health check could time out under load.
             for index in 0..port_count {
                 config["workload"]["ports"][index]["health"].take();

@@ -21,7 +21,9 @@ fn ports(listeners: Listeners) -> impl Iterator<Item = ((&'static str, u16), Soc
 }
 
 pub(super) fn service() -> String {
-    let ports = PORTS.map(|(name, port)| json!({"name": name, "port": port, "appProtocol": name}));
+    let ports = PORTS.map(
+        |(name, port)| json!({"name": name, "port": port, "targetPort": name, "appProtocol": name}),
+    );
     object(
         "Service",
         SERVICE,
@@ -35,6 +37,18 @@ pub(super) fn replica(number: usize, application: Listeners) -> SidecarSpec {
         spec.ports.push((name.into(), port, name.into(), address));
     }
     spec.label("app", SERVICE)
+}
+
+pub(super) fn unmeshed_server(application: Listeners) -> String {
+    let ports: Vec<_> = ports(application)
+        .map(|((name, _), address)| json!({"name": name, "port": address.port()}))
+        .collect();
+    let workload = json!({
+        "apiVersion": "maille.dev/v1alpha1", "kind": "Workload",
+        "metadata": {"name": SERVICE, "namespace": NAMESPACE, "labels": {"app": SERVICE}},
+        "spec": {"addresses": [application.tcp.ip()], "ports": ports},
+    });
+    format!("{workload:#}")
 }
 
 pub(super) fn caller(listeners: Listeners) -> String {

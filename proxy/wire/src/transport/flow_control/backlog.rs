@@ -3,7 +3,6 @@
 //! In `h2`, each frame has an overhead of hundreds of bytes and retains a read buffer, and too many
 //! small frames close the connection. So the connection's task moves frames that wait into blocks.
 
-use super::windows::Backlog;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 use h2::{RecvStream, StreamId};
@@ -16,6 +15,30 @@ use std::task::{Context, Poll, Waker, ready};
 
 /// The size of a block. A frame of half this size is kept as it is.
 const BLOCK_SIZE: usize = 16 * 1024;
+/// The window that every stream of a sidecar keeps: one frame, or 16 MB/s at a 1 ms round trip.
+pub(super) const MIN_STREAM_WINDOW: usize = 16 * 1024;
+
+/// The unread data of a connection.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    /// The streams that may receive data.
+    pub(super) streams: usize,
+    pub(super) stalled_streams: usize,
+    pub(super) bytes: usize,
+    /// The bytes beyond each stream's [`MIN_STREAM_WINDOW`].
+    pub(super) excess: usize,
+    /// The most bytes that the reader of one stream has consumed so far.
+    pub(super) longest_stream: usize,
+}
+
+impl Backlog {
+    pub(super) fn add_stream(&mut self, unread: usize, is_stalled: bool) {
+        self.streams += 1;
+        self.stalled_streams += usize::from(is_stalled);
+        self.bytes += unread;
+        self.excess += unread.saturating_sub(MIN_STREAM_WINDOW);
+    }
+}
 
 /// The streams of one connection that may receive data.
 #[derive(Debug, Default)]
@@ -33,6 +56,7 @@ impl Inboxes {
             data.compact();
             data.old = unread;
             backlog.add_stream(unread, is_stalled);
+            backlog.longest_stream = backlog.longest_stream.max(data.consumed);
         }
         backlog
     }
@@ -58,6 +82,8 @@ struct UnreadData {
     taken: usize,
     /// The unread bytes that had arrived at the last sweep.
     old: usize,
+    /// The bytes that the reader has passed on since the stream opened.
+    consumed: usize,
     stall: Option<StallGuard>,
 }
 
@@ -90,6 +116,7 @@ impl UnreadData {
         let consumed = std::mem::take(&mut self.lent);
         if consumed > 0 {
             self.taken -= consumed;
+            self.consumed += consumed;
             self.old = self.old.saturating_sub(consumed);
             self.stream.flow_control().release_capacity(consumed)?;
         }
@@ -121,6 +148,7 @@ impl Inbox {
             stream,
             taken: 0,
             old: 0,
+            consumed: 0,
             stall: None,
         }));
         inboxes.0.lock().insert(id, data.clone());

@@ -28,6 +28,8 @@ pub(super) struct Headroom {
     pub(super) free: usize,
     /// The part of that for windows above the demand, which leave half of the budget untouched.
     pub(super) spare: usize,
+    /// The part for credit that cannot be taken back: half, and never the budget's last quarter.
+    pub(super) lasting: usize,
 }
 
 /// One connection's part of a budget, which it returns on drop.
@@ -42,12 +44,17 @@ impl Reservation {
         Self { budget, bytes: 0 }
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(super) fn headroom(&self) -> Headroom {
         let others = self.budget.lent.load(Relaxed) - self.bytes;
         let free = self.budget.size.saturating_sub(others);
         Headroom {
             free,
             spare: (self.budget.size / 2).saturating_sub(others) / 2,
+            lasting: (free / 2).min(free.saturating_sub(self.budget.size / 4)),
         }
     }
 

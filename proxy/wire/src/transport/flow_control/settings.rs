@@ -1,10 +1,14 @@
 //! Changes the window of a connection's streams with SETTINGS frames, one at a time.
 
+use crate::transport::peer::DISTANT_ROUND_TRIP;
 use bytes::Buf;
 use std::task::Context;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
+
+/// The round trips that are timed at least. A single one may be long because a process was busy.
+const MIN_SAMPLES: u32 = 3;
 
 /// The flow control settings of an HTTP/2 client or server connection.
 pub(in crate::transport) trait WindowControl {
@@ -51,6 +55,7 @@ pub(super) struct StreamWindow {
     unsent: Option<u32>,
     /// The shortest time to an acknowledgement. Unlike TCP's, it includes gateways on the way.
     round_trip: Option<Duration>,
+    samples: u32,
 }
 
 impl StreamWindow {
@@ -60,6 +65,7 @@ impl StreamWindow {
             sent: None,
             unsent: None,
             round_trip: None,
+            samples: 0,
         }
     }
 
@@ -80,18 +86,21 @@ impl StreamWindow {
         self.target() < self.acknowledged.max(self.advertised())
     }
 
-    pub(super) fn has_sent_reduction(&self) -> bool {
-        self.advertised() < self.acknowledged
+    pub(super) fn is_peer_distant(&self) -> bool {
+        self.samples >= MIN_SAMPLES && self.round_trip >= Some(DISTANT_ROUND_TRIP)
     }
 
-    /// Returns whether a frame is due. The first one always is, to measure the round trip.
-    pub(super) fn set_target(&mut self, size: u32) -> bool {
-        let is_first = self.round_trip.is_none() && self.sent.is_none() && self.unsent.is_none();
-        let is_due = is_first || size != self.target();
-        if is_due {
+    /// Returns whether a frame waits for [`Self::synchronize`].
+    pub(super) fn is_due(&self) -> bool {
+        self.unsent.is_some()
+    }
+
+    /// Makes a frame due if `size` is new. The first one always is, to measure the round trip.
+    pub(super) fn set_target(&mut self, size: u32) {
+        let is_first = self.round_trip.is_none() && self.sent.is_none();
+        if is_first || size != self.target() {
             self.unsent = Some(size);
         }
-        is_due
     }
 
     /// Sends the target if possible. Returns whether the peer has just acknowledged a value.
@@ -108,13 +117,18 @@ impl StreamWindow {
         // The frame is sent when the connection is polled next.
         context.waker().wake_by_ref();
         let now = Instant::now();
-        let next = self.unsent.take().map(|size| (size, now));
-        let Some((size, sent_at)) = std::mem::replace(&mut self.sent, next) else {
-            return false;
-        };
-        self.acknowledged = size;
-        self.round_trip = Some(self.round_trip.unwrap_or(Duration::MAX).min(now - sent_at));
-        true
+        let size = self.target();
+        let is_change = self.unsent.take().is_some();
+        let acknowledged = self.sent.take();
+        if let Some((size, sent_at)) = acknowledged {
+            self.acknowledged = size;
+            self.round_trip = Some(self.round_trip.unwrap_or(Duration::MAX).min(now - sent_at));
+            self.samples = self.samples.saturating_add(1);
+        }
+        if is_change || self.samples < MIN_SAMPLES {
+            self.sent = Some((size, now));
+        }
+        acknowledged.is_some()
     }
 
     pub(super) fn resend(&self, connection: &mut impl WindowControl) {

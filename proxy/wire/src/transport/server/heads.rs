@@ -22,7 +22,7 @@ impl QueuedHeads {
     ) -> InspectWriter<I, impl FnMut(&[u8]) + use<I>> {
         let (heads, mut scanner) = (self.0.clone(), FrameScanner::of_server());
         InspectWriter::new(io, move |bytes: &[u8]| {
-            scanner.scan(bytes, |frame, _| {
+            scanner.scan(bytes, |frame| {
                 if frame.kind == HEADERS
                     && let mut heads = heads.lock()
                     && !heads.is_empty()

@@ -1,62 +1,89 @@
-//! Chooses the window sizes of a connection. No IO.
+//! Chooses the windows for another Maille proxy, which obeys a smaller window at once. No IO.
+//!
+//! Every stream may hold a small minimum. A connection borrows the rest, in flight or unread, from
+//! the budget. Its stream window grows with the bandwidth-delay product, within half of the budget
+//! that is still free. The window shrinks again as readers stall, and to the minimum once the
+//! budget is used up.
 
-use super::CHECK_AFTER_PER_STREAM;
-use super::budget::Headroom;
+use super::backlog::{Backlog, MIN_STREAM_WINDOW};
+use super::budget::{Headroom, Reservation, WindowBudget};
+use super::settings::StreamWindow;
+use super::{MAX_STREAM_WINDOW, connection_window};
 
-/// The window that every stream keeps: one frame, or 16 MB/s at a 1 ms round trip.
-const MIN_STREAM_WINDOW: usize = 16 * 1024;
 /// The window of a new or idle connection's streams, which is about HTTP/2's default.
-const INITIAL_STREAM_WINDOW: usize = 64 * 1024;
+pub(super) const INITIAL_STREAM_WINDOW: usize = 64 * 1024;
 /// The window while memory is plentiful. It saves WINDOW_UPDATE frames, and absorbs bursts.
 const PREFERRED_STREAM_WINDOW: usize = 1024 * 1024;
-/// Twice Linux's largest default send buffer, so that TCP limits a transfer first.
-const MAX_STREAM_WINDOW: usize = 8 * 1024 * 1024;
 /// Each stalled stream halves the part of the headroom that the next may take, this many times.
 const MAX_HALVINGS: usize = 5;
-/// The part of a connection's window for the bytes that arrive between two checks.
-const CHECK_MARGIN: usize = 256 * 1024;
-/// RFC 9113 §6.9.1.
-const MAX_WINDOW: usize = (1 << 31) - 1;
 
-/// The unread data of a connection.
-#[derive(Debug, Default)]
-pub(super) struct Backlog {
-    /// The streams that may receive data.
-    pub(super) streams: usize,
-    stalled_streams: usize,
-    pub(super) bytes: usize,
-    /// The bytes beyond each stream's minimum window.
-    excess: usize,
+/// The credit that one connection gives to a sidecar.
+#[derive(Debug)]
+pub(super) struct SidecarCredit {
+    reservation: Reservation,
+    connection_window: u32,
+    /// False from a reduction until the next recheck, so that SETTINGS frames stay rare.
+    may_grow: bool,
 }
 
-impl Backlog {
-    pub(super) fn add_stream(&mut self, unread: usize, is_stalled: bool) {
-        self.streams += 1;
-        self.stalled_streams += usize::from(is_stalled);
-        self.bytes += unread;
-        self.excess += unread.saturating_sub(MIN_STREAM_WINDOW);
+impl SidecarCredit {
+    pub(super) fn new(budget: &'static WindowBudget) -> Self {
+        Self {
+            reservation: Reservation::new(budget),
+            connection_window: connection_window(0, MIN_STREAM_WINDOW, 0),
+            may_grow: true,
+        }
+    }
+
+    pub(super) fn connection_window(&self) -> u32 {
+        self.connection_window
+    }
+
+    pub(super) fn allow_growth(&mut self) {
+        self.may_grow = true;
+    }
+
+    /// Returns whether the window is that of a new connection.
+    pub(super) fn is_at_rest(&self, window: &StreamWindow) -> bool {
+        self.may_grow && window.target() as usize == INITIAL_STREAM_WINDOW
+    }
+
+    /// Sets the target of `window`, and borrows what it needs.
+    pub(super) fn update(
+        &mut self,
+        window: &mut StreamWindow,
+        demand: Option<usize>,
+        backlog: &Backlog,
+    ) {
+        let chosen = Windows::choose(demand, backlog, self.reservation.headroom());
+        if chosen.stream < window.target() || self.may_grow {
+            self.may_grow = chosen.stream >= window.target();
+            window.set_target(chosen.stream);
+        }
+        if window.is_shrinking() {
+            // Until the peer applies the smaller window, only the connection's bounds the memory.
+            self.connection_window = self.connection_window.min(chosen.connection);
+            self.reservation.raise_to(chosen.borrowed);
+        } else {
+            self.connection_window = chosen.connection;
+            self.reservation.set(chosen.borrowed);
+        }
     }
 }
 
 /// The window sizes of a connection, in bytes.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::transport) struct Windows {
-    pub(in crate::transport) stream: u32,
+struct Windows {
+    stream: u32,
     /// Includes the unread bytes.
-    pub(in crate::transport) connection: u32,
+    connection: u32,
     /// The part that counts against the budget.
-    pub(super) borrowed: usize,
+    borrowed: usize,
 }
 
 impl Windows {
-    pub(in crate::transport) const INITIAL: Self = Self {
-        stream: INITIAL_STREAM_WINDOW as u32,
-        connection: CHECK_MARGIN as u32,
-        borrowed: 0,
-    };
-
     /// `demand` is the window that recent traffic needs, or `None` if there was little.
-    pub(super) fn choose(demand: Option<usize>, backlog: &Backlog, headroom: Headroom) -> Self {
+    fn choose(demand: Option<usize>, backlog: &Backlog, headroom: Headroom) -> Self {
         let preferred = PREFERRED_STREAM_WINDOW.min(headroom.spare / 2);
         // A smaller window would hide the progress of a slow reader from its sender.
         let demand = demand.or((backlog.excess > 0).then_some(0));
@@ -79,11 +106,9 @@ impl Windows {
             0
         };
         let borrowed = backlog.excess + in_flight;
-        let per_stream = MIN_STREAM_WINDOW + 2 * CHECK_AFTER_PER_STREAM;
-        let connection = borrowed + backlog.streams * per_stream + CHECK_MARGIN;
         Self {
             stream: stream as u32,
-            connection: connection.min(MAX_WINDOW) as u32,
+            connection: connection_window(backlog.streams, MIN_STREAM_WINDOW, borrowed),
             borrowed,
         }
     }
@@ -91,7 +116,7 @@ impl Windows {
 
 #[cfg(test)]
 mod tests {
-    use super::super::budget::{Reservation, WindowBudget};
+    use super::super::{CHECK_AFTER, CHECK_AFTER_PER_STREAM, MAX_WINDOW};
     use super::*;
 
     const BUDGET: usize = 20 << 20;
@@ -108,8 +133,7 @@ mod tests {
                 backlog.add_stream(before.stream as usize, true);
                 let after = Windows::choose(Some(MAX_WINDOW), backlog, reservation.headroom());
                 reservation.set(after.borrowed);
-                let unchecked =
-                    super::super::CHECK_AFTER + backlog.streams * CHECK_AFTER_PER_STREAM;
+                let unchecked = CHECK_AFTER + backlog.streams * CHECK_AFTER_PER_STREAM;
                 assert!(after.connection as usize > backlog.bytes + unchecked);
             }
             let unread: usize = connections.iter().map(|(_, backlog)| backlog.bytes).sum();
