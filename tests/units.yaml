@@ -260,4 +260,4 @@
     - {name: security, tests: [mesh::policies, mesh::security]}
     - {name: telemetry, tests: [mesh::telemetry, mesh::traffic]}
     - {name: flow-load, class: exclusive, tests: [flow::memory, flow::mix, flow::stalls]}
-    - {name: flow, tests: [flow::distance, flow::foreign, flow::pauses, flow::resets]}
+    - {name: flow, tests: [flow::departures, flow::distance, flow::foreign, flow::pauses, flow::resets]}

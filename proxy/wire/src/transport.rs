@@ -38,6 +38,7 @@ pub(crate) use connection::StreamLease;
 pub use connection::{Connection, ServerKind};
 pub use connector::{ConnectionLifetime, MtlsConnector};
 pub use external::{ExternalConnector, ExternalStream};
+pub(crate) use flow_control::InboxRef;
 pub use frames::{FrameHeader, FrameScanner};
 pub(crate) use keepalive::ClientPings;
 pub(crate) use liveness::Silence;

@@ -12,6 +12,7 @@ mod pauses;
 mod resets;
 mod stalls;
 
+mod departures;
 mod foreign;
 mod released;
 

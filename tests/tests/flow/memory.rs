@@ -60,7 +60,8 @@ async fn check(entry: Entry, protocol: Protocol, direction: Direction) -> anyhow
     .await
 }
 
-/// Checks that only new streams fail beyond the limit on stalled ones, and only while those stall.
+/// Checks that only new streams fail beyond the limit on stalled ones, only those to the same
+/// destination, and only while the others stall.
 async fn check_excess(
     entry: Entry,
     protocol: Protocol,
@@ -85,6 +86,14 @@ async fn check_excess(
             .progress
             .unless_blocked(older.pipe(direction).advance_to(MIB));
         advanced.await.context("an older stream")?;
+        // Each protocol has its own port, which is a destination for both proxies.
+        for other in Protocol::BASIC
+            .into_iter()
+            .filter(|other| *other != protocol)
+        {
+            let exchanged = client.exchange(other, MIB).await;
+            exchanged.context("another destination")?;
+        }
         stalled.ensure_open()?;
 
         drop(stalled);

@@ -192,6 +192,11 @@ impl Setup {
 }
 
 impl Testbed {
+    /// Returns the number of open descriptors in the client's proxy.
+    pub(crate) fn entry_descriptors(&self) -> anyhow::Result<usize> {
+        proc_stats::descriptors(self.entry.pid()?)
+    }
+
     /// Fails if a proxy has exited.
     pub(crate) fn ensure_alive(&mut self) -> anyhow::Result<()> {
         let proxies = self.replicas.iter_mut().chain([&mut self.entry]);

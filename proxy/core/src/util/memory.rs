@@ -1,9 +1,12 @@
 //! Fits stalled streams into the memory limit of the proxy's cgroup, in which the kernel's socket
 //! buffers count too. Without a limit, the kernel sizes those buffers, and no stream is refused.
 
+mod stalls;
+
+pub use stalls::{StallAccount, StallGuard, StreamHalf, is_full};
+
 use std::path::Path;
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// The stalled streams that every proxy admits. They fit into 128 MiB.
 const MIN_STALLED_STREAMS: usize = 1_024;
@@ -20,8 +23,6 @@ static PLAN: LazyLock<Option<MemoryPlan>> = LazyLock::new(|| {
     let limit = xds_api::runtime::memory::limit(Path::new("/")).ok()??;
     Some(MemoryPlan::new(usize::try_from(limit).ok()?))
 });
-/// The number of stalled streams, by [`StreamHalf`]. One request may count in both.
-static STALLED: [AtomicUsize; 2] = [const { AtomicUsize::new(0) }; 2];
 
 #[derive(Debug, Clone, Copy)]
 struct MemoryPlan {
@@ -55,39 +56,9 @@ pub fn stream_window() -> usize {
     PLAN.map_or(MAX_SOCKET_BUFFER, |plan| plan.stream_window)
 }
 
-/// Returns whether new streams must be refused, because stalled ones fill the memory.
-pub fn is_full() -> bool {
-    PLAN.is_some_and(|plan| {
-        let is_over = |count: &AtomicUsize| count.load(Relaxed) > plan.max_stalled;
-        STALLED.iter().any(is_over)
-    })
-}
-
-/// One direction of an HTTP/2 stream.
-#[derive(Debug, Clone, Copy)]
-pub enum StreamHalf {
-    /// Stalls when its data waits for the peer.
-    Sending,
-    /// Stalls when the peer's data waits for a reader.
-    Receiving,
-}
-
-/// A guard that counts a stream as stalled.
-#[derive(Debug)]
-pub struct StallGuard(StreamHalf);
-
-impl StallGuard {
-    /// Starts counting.
-    pub fn new(half: StreamHalf) -> Self {
-        STALLED[half as usize].fetch_add(1, Relaxed);
-        Self(half)
-    }
-}
-
-impl Drop for StallGuard {
-    fn drop(&mut self) {
-        STALLED[self.0 as usize].fetch_sub(1, Relaxed);
-    }
+/// Returns whether the proxy has a memory limit.
+pub fn is_limited() -> bool {
+    PLAN.is_some()
 }
 
 #[cfg(test)]

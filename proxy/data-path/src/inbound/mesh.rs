@@ -136,7 +136,7 @@ async fn serve_stream(caller: &Arc<InboundCaller>, stream: ServerStream) {
         // Another endpoint may still accept this client.
         return reject(respond, recipient, Failure::Refused).await;
     }
-    if memory::is_full() {
+    if memory::is_full() && caller.view(port).is_none_or(|view| !view.stalls.has_room()) {
         caller.count_rejection(port, Failure::OutOfCapacity);
         // The client's sidecar then tries another endpoint.
         return respond.stream.send_reset(h2::Reason::REFUSED_STREAM);
@@ -197,7 +197,8 @@ async fn serve_tunnel(
     let Ok(send) = respond.stream.send_response(accepted, false) else {
         return;
     };
-    let client = tcp::Stream::new(Tunnel::new(send, body, None));
+    let mut client = tcp::Stream::new(Tunnel::new(send, body, None));
+    client.charge_stalls(&view.stalls);
     if application.is_some() {
         connection::forward(caller, &view, client, application).await;
     } else {

@@ -14,6 +14,7 @@ use proxy_core::telemetry::metrics::{
     AuthorizationLabels, Direction, Metrics, RequestLabels, RequestMetrics,
 };
 use proxy_core::telemetry::record::Record;
+use proxy_core::util::memory::StallAccount;
 use proxy_core::util::net::Dialer;
 use proxy_core::util::supervise::Tasks;
 use proxy_rules::policy::{
@@ -87,6 +88,7 @@ pub(super) struct PortView {
     pub(super) http2: Option<Arc<HttpClient>>,
     pub(super) requests: Arc<RequestMetrics>,
     pub(super) service: Arc<str>,
+    pub(super) stalls: StallAccount,
     /// The rate limit policies of the port, in the order of evaluation.
     pub(super) rate_limits: Vec<PolicyLimiter>,
     /// The value of `l5d-client-id`, if the application gets that header.
@@ -181,6 +183,8 @@ impl PortView {
         let domain = inbound.linkerd_identity_domain.as_deref();
         let linkerd_name = peer.and_then(|peer| peer.linkerd_name(domain?));
         Self {
+            // A Service may have the same name as the workload.
+            stalls: StallAccount::named(&format!("inbound {service}")),
             linkerd_client_id: linkerd_name.and_then(|name| name.try_into().ok()),
             policy: inbound.port(port).clone(),
             rate_limits: limiters(shared, &inbound, port),

@@ -192,6 +192,7 @@ impl InboundCaller {
         record: &mut Record,
     ) -> Result<Response<Body>, Failure> {
         let (mut head, mut body) = request.into_parts();
+        body.charge_stalls(&mut head.extensions, &view.stalls);
         if let Some(config) = view.tracing() {
             let queue = &self.inbound.shared.spans;
             record.start_trace(SpanRole::Server, config, queue, &mut head);
@@ -247,8 +248,10 @@ impl InboundCaller {
         if let Some(headers) = granted {
             headers.add_to(&mut response);
         }
-        response.body_mut().fail_when_revoked(&open);
-        Ok(response)
+        let (mut head, mut body) = response.into_parts();
+        body.fail_when_revoked(&open);
+        body.charge_stalls(&mut head.extensions, &view.stalls);
+        Ok(Response::from_parts(head, body))
     }
 
     /// Counts a request to `port` that was rejected before it could be authorized.

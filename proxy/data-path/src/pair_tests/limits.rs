@@ -167,24 +167,27 @@ async fn waiting_http2_requests_are_bounded_across_connections() {
         ClientAddress::default(),
     )
     .await;
+    // Each connection has 100 slots, and all share 400. The last one's route then gets 10 more.
+    let count = || started.load(Ordering::SeqCst);
     let mut calls = Vec::new();
-    for _ in 0..5 {
+    let mut clients = Vec::new();
+    for (requests, admitted) in [(200, 200), (200, 400), (200, 600), (200, 800), (190, 910)] {
         let mut client = client(pair.listen).await;
         eventually("the stream limit", || {
             client.current_max_send_streams() == 200
         })
         .await;
-        calls.extend((0..200).map(|_| client.send_request(grpc_request("/hang"), true).unwrap()));
+        let hang = |_| client.send_request(grpc_request("/hang"), true).unwrap();
+        calls.extend((0..requests).map(hang));
+        eventually("the admitted requests", || count() >= admitted).await;
+        clients.push(client);
     }
-    // Each connection has 100 slots, and all share 400.
-    let count = || started.load(Ordering::SeqCst);
-    eventually("the admitted requests", || count() >= 900).await;
-    let (other, _) = client(pair.listen)
-        .await
-        .send_request(grpc_request("/"), true)
-        .unwrap();
-    assert_eq!(other.await.unwrap().status(), 200);
-    assert_eq!(count(), 900);
+    // Another route works on the full connection, and on a new one.
+    for mut client in [clients.pop().unwrap(), client(pair.listen).await] {
+        let (other, _) = client.send_request(grpc_request("/"), true).unwrap();
+        assert_eq!(other.await.unwrap().status(), 200);
+    }
+    assert_eq!(count(), 910);
     calls.drain(..200);
     eventually("the waiting requests", || count() >= 950).await;
 }

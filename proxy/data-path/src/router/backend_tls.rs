@@ -6,6 +6,7 @@ use crate::shared::WorkerContext;
 use futures_util::future::BoxFuture;
 use proxy_core::config::HttpLimits;
 use proxy_core::util::log_throttle::LogThrottle;
+use proxy_core::util::memory::StallAccount;
 use proxy_core::util::supervise::Tasks;
 use proxy_rules::snapshot::TlsOrigination;
 use proxy_wire::http::HttpClient;
@@ -29,6 +30,7 @@ pub(super) struct BackendTls {
 struct BackendTlsConnector {
     /// Opens the connections that carry TLS.
     carrier: EndpointClient,
+    stalls: StallAccount,
     address: SocketAddr,
     /// The TLS clients for HTTP/1 and for HTTP/2.
     tls: [ExternalTlsClient; 2],
@@ -41,6 +43,7 @@ impl BackendTls {
     pub(super) fn new(
         settings: &TlsOrigination,
         carrier: EndpointClient,
+        stalls: StallAccount,
         address: SocketAddr,
         timeout: Duration,
         shared: &WorkerContext,
@@ -49,6 +52,7 @@ impl BackendTls {
         let tls = |is_http2| ExternalTlsClient::new(settings, is_http2).for_gateway(snapshots);
         let connector = Arc::new(BackendTlsConnector {
             carrier,
+            stalls,
             address,
             tls: [false, true].map(tls),
             limits: shared.limits,
@@ -72,7 +76,8 @@ impl BackendTls {
 impl BackendTlsConnector {
     async fn open(&self, is_http2: bool, timeout: Duration) -> Result<Stream, DialError> {
         let carrier = self.carrier.connect(timeout, (None, None), || ()).await;
-        let carrier = carrier.map_err(|error| DialError::Backend(error.to_string()))?;
+        let mut carrier = carrier.map_err(|error| DialError::Backend(error.to_string()))?;
+        carrier.charge_stalls(&self.stalls);
         let (address, host) = (self.address, self.address.ip().to_string());
         let client = &self.tls[usize::from(is_http2)];
         match client.handshake(&host, carrier.into_io(), timeout).await {

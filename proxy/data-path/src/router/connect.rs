@@ -8,7 +8,6 @@ use super::{ClientInfo, Router};
 use crate::balance::{AttemptOutcome, CircuitPermit, EndpointLease, Verdict};
 use proxy_core::telemetry::metrics::ConnectionGuard;
 use proxy_core::telemetry::record::{DENIED, Record};
-use proxy_core::util::memory;
 use proxy_wire::http::TunnelError;
 use proxy_wire::tcp::Stream;
 use std::sync::Weak;
@@ -51,9 +50,9 @@ impl Router {
         let permit = cluster
             .try_connection()
             .map_err(|_| OpaqueError::Unavailable("the maxConnections limit is reached"))?;
-        if memory::is_full() {
+        if !backend.stalls.has_room() {
             return Err(OpaqueError::Unavailable(
-                "stalled streams fill the proxy's memory",
+                "stalled streams of this service fill the proxy's memory",
             ));
         }
         let mut tried = TriedEndpoints::new();
@@ -90,7 +89,8 @@ impl Router {
                 self.shared.traffic.eject(record, until);
             }
             let error = match connected {
-                Ok(upstream) => {
+                Ok(mut upstream) => {
+                    upstream.charge_stalls(&backend.stalls);
                     let guard = UpstreamGuard {
                         _opened: lease.state.data.load.track_connection(),
                         _lease: lease,

@@ -6,6 +6,7 @@ use super::clusters::ClusterBalancer;
 use super::mirror::BoundMirror;
 use http::request::Parts;
 use proxy_core::telemetry::metrics::{ClusterLoad, RequestLabels, RequestMetrics};
+use proxy_core::util::memory::StallAccount;
 use proxy_rules::filter::Filters;
 use proxy_rules::redirect::ListenerOrigin;
 use proxy_rules::snapshot::{Backends, Route, RouteAction, Routes, Snapshot, TracingConfig};
@@ -57,6 +58,7 @@ pub(super) struct BoundBackend {
     pub(super) filters: Filters,
     pub(super) requests: Arc<RequestMetrics>,
     pub(super) load: Arc<ClusterLoad>,
+    pub(super) stalls: StallAccount,
 }
 
 impl Destination {
@@ -159,6 +161,7 @@ impl Router {
                 filters: backend.filters.clone(),
                 requests: self.request_metrics(destination, route, name),
                 load: self.shared.metrics.loads().cluster(name),
+                stalls: StallAccount::named(name),
             };
             (total_weight, bound)
         });

@@ -9,6 +9,7 @@ use http::uri::Scheme;
 use http::{HeaderName, HeaderValue, Method, Request, Uri, Version};
 use http_body::Body as _;
 use proxy_core::telemetry::metrics::LocalityLoad;
+use proxy_core::util::memory::StallAccount;
 use proxy_rules::redirect::PreservedTarget;
 use proxy_rules::snapshot::{Cluster, Endpoint};
 use proxy_wire::http::{Body, ConnectionAuth, Upgrade, is_grpc};
@@ -44,7 +45,8 @@ impl GatewayBackend {
         let tls = settings.map(|settings| {
             let carrier = EndpointClient::new(cluster, endpoint, shared, load.clone());
             let timeout = carrier.timeout.limit;
-            BackendTls::new(settings, carrier, endpoint.address, timeout, shared)
+            let stalls = StallAccount::named(&cluster.name);
+            BackendTls::new(settings, carrier, stalls, endpoint.address, timeout, shared)
         });
         Self {
             is_http2: cluster.is_http2,

@@ -11,7 +11,6 @@ use http::request::Parts;
 use http::{HeaderValue, Request, Response};
 use proxy_core::telemetry::record::{Record, RecordKind};
 use proxy_core::telemetry::recorder::Recorder;
-use proxy_core::util::memory;
 use proxy_rules::filter::FilterContext;
 use proxy_rules::redirect::{ListenerOrigin, redirect};
 use proxy_rules::snapshot::{DirectResponse, Route, RouteAction};
@@ -133,6 +132,7 @@ impl Router {
             }
             Err(failure) => return ResponseGuard::new(recorder).fail(failure, style),
         };
+        body.charge_stalls(&mut head.extensions, &forwarding.sender.backend.stalls);
         let body = match &forwarding.mirrored {
             Some(head) => {
                 let mirrors = forwarding.bound.selected_mirrors(&forwarding.context);
@@ -180,7 +180,7 @@ impl Router {
                 let backend = backend.ok_or(Failure::NoBackend)?;
                 recorder.set_backend(&backend.name, &backend.requests);
                 let cluster = cluster.ok_or(Failure::NoBackend)?;
-                if memory::is_full() {
+                if !backend.stalls.has_room() {
                     backend.load.record_drop();
                     return Err(Failure::OutOfCapacity);
                 }
@@ -233,7 +233,7 @@ impl Forwarding<'_> {
     /// Runs the response steps of the filters, and ties the request's resources to the body.
     fn finish(
         self,
-        mut response: Response<Body>,
+        response: Response<Body>,
         attempt: Attempt,
         upgrade: Option<Upgrade>,
         mut recorder: Box<Recorder>,
@@ -244,6 +244,9 @@ impl Forwarding<'_> {
             deadline,
             ..
         } = self.sender;
+        let (mut head, body) = response.into_parts();
+        body.charge_stalls(&mut head.extensions, &backend.stalls);
+        let mut response = Response::from_parts(head, body);
         // The timeout covers only the handshake of an upgrade such as WebSocket.
         let is_upgraded = upgrade.is_some_and(|upgrade| upgrade.is_accepted_by(response.status()));
         if is_upgraded {

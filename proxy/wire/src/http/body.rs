@@ -8,13 +8,14 @@ pub(super) mod tee;
 mod embedded_status;
 pub(super) mod guard;
 pub(super) mod revocation;
+mod stalls;
 
 use super::client_watch::{BodyWatch, ClientWatch};
 use super::failure::Failure;
 use super::h1::{Incoming, ReadError};
 use super::headers::strip_identity_headers;
 use crate::h1_syntax::FIELD_NAMES;
-use crate::transport::{RecvBody, StreamLease, strip_mesh_headers};
+use crate::transport::{InboxRef, RecvBody, StreamLease, strip_mesh_headers};
 use adapter::BodyAdapter;
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -122,7 +123,8 @@ enum Source {
     /// A completely buffered body.
     Buffered(mpsc::UnboundedReceiver<Frame<Bytes>>),
     Peeked(Box<Peeked>),
-    Adapted(Box<dyn BodyAdapter>),
+    /// The adapter hides the body that it reads, so this has that body's inbox.
+    Adapted(Box<dyn BodyAdapter>, Option<InboxRef>),
 }
 
 /// A body whose first frame has been read ahead.
@@ -352,7 +354,7 @@ impl Body {
             }
             Source::Replay(replay) => ready!(replay.poll_frame(context)),
             Source::Tee(tee) => ready!(tee.poll_frame(context)),
-            Source::Adapted(adapter) => ready!(Pin::new(&mut **adapter).poll_frame(context)),
+            Source::Adapted(adapter, _) => ready!(Pin::new(&mut **adapter).poll_frame(context)),
             Source::Buffered(frames) => frames.try_recv().ok().map(Ok),
             Source::Peeked(peeked) => match peeked.first.take() {
                 Some(first) => Some(first),
@@ -438,7 +440,7 @@ impl http_body::Body for Body {
             Source::Deferred(_) => false,
             Source::Replay(replay) => replay.is_end_stream(),
             Source::Tee(tee) => tee.is_end_stream(),
-            Source::Adapted(adapter) => adapter.is_end_stream(),
+            Source::Adapted(adapter, _) => adapter.is_end_stream(),
             Source::Buffered(frames) => frames.is_empty(),
             Source::Peeked(peeked) => peeked.first.is_none() && peeked.rest.is_end_stream(),
         }
@@ -451,7 +453,7 @@ impl http_body::Body for Body {
             Source::Http1(incoming) => incoming.size_hint(),
             Source::Http2 { receive, .. } => receive.size_hint(),
             Source::Tee(tee) => tee.size_hint(),
-            Source::Adapted(adapter) => adapter.size_hint(),
+            Source::Adapted(adapter, _) => adapter.size_hint(),
             Source::Deferred(_) | Source::Replay(_) | Source::Buffered(_) | Source::Peeked(_) => {
                 SizeHint::default()
             }

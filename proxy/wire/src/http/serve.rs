@@ -1,7 +1,7 @@
 //! HTTP/2 server: serves connections, and sends responses on their streams.
 
 use super::BoxedRequest;
-use super::admission::{Admission, SharedSlots};
+use super::admission::{Admission, RouteKey, SharedSlots, Slot};
 use super::body::Body;
 use super::failure::{Failure, ResponseStyle};
 use super::handler::Handler;
@@ -23,7 +23,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{Notify, SemaphorePermit};
+use tokio::sync::Notify;
 
 /// Serves a client that is not a sidecar until either side closes the connection. After a drain
 /// has begun or `shutdown` has completed, it takes no new request.
@@ -73,7 +73,7 @@ impl<H: Handler> Http2Server<H> {
             Ok(reservation) => match self.admission.try_admit() {
                 Some(slot) => Ok((slot, reservation)),
                 None => tokio::select! {
-                    slot = self.admission.admit() => slot.map(|slot| (slot, reservation)),
+                    slot = self.admission.admit(RouteKey::new(uri)) =>  slot.map(|slot| (slot, reservation)),
                     _ = poll_fn(|context| stream.respond.stream.poll_reset(context)) => return,
                 },
             },
@@ -94,11 +94,7 @@ impl<H: Handler> Http2Server<H> {
     }
 
     /// Serves an admitted stream. `permits` is released when the response begins.
-    async fn serve(
-        &self,
-        stream: transport::ServerStream,
-        permits: (SemaphorePermit<'_>, HeadReservation),
-    ) {
+    async fn serve(&self, stream: transport::ServerStream, permits: (Slot<'_>, HeadReservation)) {
         let (mut parts, body) = stream.request.into_parts();
         parts.version = Version::HTTP_2;
         parts.extensions.insert(FromHttp2(stream.pings));
@@ -213,6 +209,7 @@ pub async fn send_final_response(
         if !recipient.understands_verbatim() {
             body.strip_field_names();
         }
+        let account = parts.extensions.remove();
         let is_empty = http_body::Body::is_end_stream(&body);
         match respond
             .stream
@@ -221,6 +218,7 @@ pub async fn send_final_response(
             Ok(_) if is_empty => return,
             // Not CANCEL, which a client would attribute to itself.
             Ok(stream) => transport::SendBody::new(stream, body, Reason::INTERNAL_ERROR)
+                .charged_to(account)
                 .after_head(respond.heads),
             Err(error) => return tracing::debug!(%error, "cannot send the response"),
         }

@@ -4,6 +4,7 @@
 //! reset are delivered first, as the kernel does on a direct connection.
 
 use super::FirstLine;
+use super::reset_check::ResetCheck;
 use super::stream::{LINGER, Stream};
 use bytes::Bytes;
 use proxy_core::telemetry::metrics::{ByteCount, ConnectionMetrics};
@@ -28,12 +29,18 @@ pub async fn relay(
     let (client, server) = (&mut sides.client, &mut sides.server);
     let mut up = Flow::new(first_line, &metrics.read);
     let mut down = Flow::new(FirstLine::DONE, &metrics.written);
+    let mut reset_check = ResetCheck::default();
     let both = poll_fn(|context| {
-        let up = up.poll(client, server, context);
-        let up = up.map_err(|error| error.blame(Side::Client, Side::Server))?;
+        let sent = up.poll(client, server, context);
+        let sent = sent.map_err(|error| error.blame(Side::Client, Side::Server))?;
+        // No read reports a reset while the server takes no bytes.
+        if !up.unwritten.is_empty() && reset_check.poll(client, context).is_ready() {
+            let reset = io::ErrorKind::ConnectionReset.into();
+            return Poll::Ready(Err((Some(Side::Client), reset)));
+        }
         let down = down.poll(server, client, context);
         ready!(down.map_err(|error| error.blame(Side::Server, Side::Client)))?;
-        up.map(Ok)
+        sent.map(Ok)
     });
     let (broken, error) = tokio::select! {
         biased;

@@ -6,6 +6,7 @@ use crate::transport::TcpPath;
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use proxy_core::util::memory::StallAccount;
 use proxy_core::util::net;
 use proxy_core::util::net::Prefixed;
 use socket2::SockRef;
@@ -80,6 +81,13 @@ impl Stream {
     /// Returns the addresses of the TCP connection, or `None` in a tunnel.
     pub fn path(&self) -> Option<TcpPath> {
         TcpPath::of(self.transport.socket()?)
+    }
+
+    /// Counts a tunnel in `account` while it is stalled.
+    pub fn charge_stalls(&mut self, account: &StallAccount) {
+        if let Some(tunnel) = self.transport.tunnel() {
+            tunnel.charge_stalls(account);
+        }
     }
 
     /// Converts the stream for a library that reads into its own buffer.
@@ -246,6 +254,13 @@ impl Stream {
             Some(tunnel) => tunnel.poll_reset(context),
             None => Poll::Pending,
         }
+    }
+
+    /// Returns whether the socket has broken, and leaves its error for the next read. After a
+    /// shutdown, that cannot be told from a normal close.
+    pub(super) fn is_broken(&self) -> bool {
+        let socket = self.transport.socket();
+        !self.is_shut_down && socket.is_some_and(|socket| socket.peer_addr().is_err())
     }
 
     /// Returns a future that completes when the socket breaks, without reading or writing.

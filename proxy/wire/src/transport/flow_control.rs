@@ -16,7 +16,7 @@ mod sidecar;
 mod foreign;
 
 pub(super) use backlog::Inbox;
-pub(crate) use backlog::Inboxes;
+pub(crate) use backlog::{InboxRef, Inboxes};
 pub(super) use budget::{EDGE_BUDGET, MESH_BUDGET};
 pub(super) use foreign::ForeignCredit;
 pub(super) use input::InputMeter;

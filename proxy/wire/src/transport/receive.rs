@@ -1,7 +1,7 @@
 //! The receiving half of a stream as an HTTP body. Consuming data releases flow control capacity.
 
 use super::bulk::StreamMeter;
-use super::flow_control::{Inbox, Inboxes};
+use super::flow_control::{Inbox, InboxRef, Inboxes};
 use bytes::Bytes;
 use h2::RecvStream;
 use http_body::{Body, Frame, SizeHint};
@@ -32,6 +32,11 @@ impl RecvBody {
             data_ended: false,
             meter: StreamMeter::default(),
         }
+    }
+
+    /// Returns the stream's unread data, unless all of it came with the head.
+    pub(crate) fn inbox(&self) -> Option<InboxRef> {
+        self.inbox.as_ref().map(Inbox::downgrade)
     }
 
     /// Receives the next data, or `None` after the sender has closed its half.

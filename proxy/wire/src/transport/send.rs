@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use h2::{Reason, SendStream};
 use http_body::{Body, Frame};
+use proxy_core::util::memory::StallAccount;
 use std::error::Error;
 use std::future::Future;
 use std::pin::Pin;
@@ -87,6 +88,12 @@ where
     /// Counts the body's bytes with `meter`.
     pub(crate) fn metered(mut self, meter: &StreamMeter) -> Self {
         self.sender.meter = meter.clone();
+        self
+    }
+
+    /// Counts the stream in `account` while it is stalled.
+    pub(crate) fn charged_to(mut self, account: Option<StallAccount>) -> Self {
+        self.sender.account = account;
         self
     }
 

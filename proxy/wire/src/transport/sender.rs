@@ -8,7 +8,7 @@ use super::bulk::StreamMeter;
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use h2::{Reason, SendStream};
-use proxy_core::util::memory::{StallGuard, StreamHalf};
+use proxy_core::util::memory::{StallAccount, StallGuard, StreamHalf};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,6 +23,8 @@ pub(super) struct Sender {
     /// Most bodies are one frame, and need none.
     queue: Option<Arc<SendQueue>>,
     stall: Option<StallGuard>,
+    /// The destination for which a stall counts.
+    pub(super) account: Option<StallAccount>,
     pub(super) meter: StreamMeter,
 }
 
@@ -72,6 +74,7 @@ impl Sender {
             stream,
             queue: None,
             stall: None,
+            account: None,
             meter: StreamMeter::default(),
         }
     }
@@ -85,7 +88,7 @@ impl Sender {
         let capacity = self.poll_reserve(context, wanted);
         self.stall = capacity
             .is_pending()
-            .then(|| StallGuard::new(StreamHalf::Sending));
+            .then(|| StallGuard::new(StreamHalf::Sending, self.account.clone()));
         let count = ready!(capacity)?.min(wanted);
         self.meter.count(count);
         Poll::Ready(Ok(count))

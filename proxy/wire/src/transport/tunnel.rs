@@ -5,6 +5,7 @@ use super::receive::RecvBody;
 use super::sender::Sender;
 use bytes::Bytes;
 use h2::{Reason, SendStream};
+use proxy_core::util::memory::StallAccount;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -32,6 +33,14 @@ impl Tunnel {
             receiver,
             unread: Bytes::new(),
             _lease: lease,
+        }
+    }
+
+    /// Counts each half in `account` while it is stalled.
+    pub(crate) fn charge_stalls(&mut self, account: &StallAccount) {
+        self.sender.account = Some(account.clone());
+        if let Some(inbox) = self.receiver.inbox() {
+            inbox.charge_stalls(account);
         }
     }
 

@@ -20,6 +20,7 @@ impl Body {
     /// Passes the content through an adapter. The guard and the counters observe its output.
     pub fn adapt<A: BodyAdapter + 'static>(&mut self, adapter: impl FnOnce(Body) -> A) {
         let content = Body::from(std::mem::replace(&mut self.source, Source::Empty));
-        self.source = Source::Adapted(Box::new(adapter(content)));
+        let inbox = content.inbox();
+        self.source = Source::Adapted(Box::new(adapter(content)), inbox);
     }
 }

@@ -108,6 +108,7 @@ impl H2Exchange {
             lease.follow_pings(pings);
         }
         let interim = parts.extensions.remove();
+        let account = parts.extensions.remove();
         mesh::prepare_request(&mut parts, server, port, upgrade.as_ref())?;
         let is_empty = body.is_end_stream();
         let sent = send.send_request(Request::from_parts(parts, ()), is_empty);
@@ -117,7 +118,9 @@ impl H2Exchange {
             limits,
             response,
             sending: (!is_empty).then(|| {
-                transport::SendBody::new(stream, body, Reason::CANCEL).metered(&lease.meter)
+                transport::SendBody::new(stream, body, Reason::CANCEL)
+                    .metered(&lease.meter)
+                    .charged_to(account)
             }),
             interim,
             upgrade,

@@ -5,8 +5,10 @@
 //! reset.
 
 use super::connection::Connection;
+use crate::tcp::ResetCheck;
 use std::future::{pending, poll_fn};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -20,12 +22,32 @@ const DELIVERY_GRACE: Duration = Duration::from_secs(1);
 /// has usually left an event stream.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
+enum UploadEnd {
+    Complete,
+    /// The body's reader reports the error.
+    Failed,
+    /// The client has left while the body waits for its server.
+    Reset,
+}
+
 /// Completes when the client is gone. Meanwhile it discards a request body that was abandoned,
 /// because some clients read the response only after they have sent everything.
 pub(super) async fn client_gone(connection: &Connection, is_responding: &AtomicBool) {
-    // The body's reader reports the error.
-    if !poll_fn(|context| connection.lock().poll_body_end(context)).await {
-        return pending().await;
+    let mut reset_check = ResetCheck::default();
+    let upload = poll_fn(|context| {
+        let mut state = connection.lock();
+        match state.poll_body_end(context) {
+            Poll::Ready(true) => Poll::Ready(UploadEnd::Complete),
+            Poll::Ready(false) => Poll::Ready(UploadEnd::Failed),
+            Poll::Pending => reset_check
+                .poll(&state.stream, context)
+                .map(|()| UploadEnd::Reset),
+        }
+    });
+    match upload.await {
+        UploadEnd::Complete => {}
+        UploadEnd::Failed => return pending().await,
+        UploadEnd::Reset => return,
     }
     let received = Instant::now();
     let is_half_closed = match poll_fn(|it| connection.lock().stream.poll_readable(it)).await {

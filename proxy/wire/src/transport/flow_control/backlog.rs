@@ -8,9 +8,9 @@ use foldhash::fast::RandomState;
 use h2::{RecvStream, StreamId};
 use http::HeaderMap;
 use parking_lot::Mutex;
-use proxy_core::util::memory::{StallGuard, StreamHalf};
+use proxy_core::util::memory::{StallAccount, StallGuard, StreamHalf};
 use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker, ready};
 
 /// The size of a block. A frame of half this size is kept as it is.
@@ -52,7 +52,8 @@ impl Inboxes {
             let mut data = data.lock();
             let unread = data.stream.flow_control().used_capacity();
             let is_stalled = data.old > 0 && unread > stream_window as usize / 2;
-            data.stall = is_stalled.then(|| StallGuard::new(StreamHalf::Receiving));
+            data.stall =
+                is_stalled.then(|| StallGuard::new(StreamHalf::Receiving, data.account.clone()));
             data.compact();
             data.old = unread;
             backlog.add_stream(unread, is_stalled);
@@ -85,6 +86,7 @@ struct UnreadData {
     /// The bytes that the reader has passed on since the stream opened.
     consumed: usize,
     stall: Option<StallGuard>,
+    account: Option<StallAccount>,
 }
 
 impl UnreadData {
@@ -150,6 +152,7 @@ impl Inbox {
             old: 0,
             consumed: 0,
             stall: None,
+            account: None,
         }));
         inboxes.0.lock().insert(id, data.clone());
         Self { id, data, inboxes }
@@ -170,6 +173,10 @@ impl Inbox {
         self.data.lock().stream.poll_trailers(context)
     }
 
+    pub(in crate::transport) fn downgrade(&self) -> InboxRef {
+        InboxRef(Arc::downgrade(&self.data))
+    }
+
     pub(in crate::transport) fn is_end_stream(&self) -> bool {
         let data = self.data.lock();
         data.taken == data.lent && data.stream.is_end_stream()
@@ -183,6 +190,19 @@ impl Drop for Inbox {
         let data = &mut *self.data.lock();
         if data.taken > 0 {
             data.stream.flow_control().release_capacity(data.taken).ok();
+        }
+    }
+}
+
+/// A reference to an [`Inbox`] that does not keep its stream open.
+#[derive(Debug, Clone)]
+pub(crate) struct InboxRef(Weak<Mutex<UnreadData>>);
+
+impl InboxRef {
+    /// Counts the stream in `account` while it is stalled.
+    pub(crate) fn charge_stalls(&self, account: &StallAccount) {
+        if let Some(data) = self.0.upgrade() {
+            data.lock().account = Some(account.clone());
         }
     }
 }
