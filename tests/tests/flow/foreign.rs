@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
-use maille_tests::hosts::{LinkProfile, WideAreaLink};
+use maille_tests::hosts::{Host, LinkProfile, WideAreaLink};
 use maille_tests::{tier, wait};
 
 use crate::application::Direction::{self, Download, Upload};
@@ -28,12 +28,22 @@ const RAISED_WINDOW: usize = MIB;
 const STALLED: usize = 40;
 const STALLED_SIZE: usize = 3 * MIB;
 
-async fn start(entry: Entry, layout: Layout) -> anyhow::Result<(Testbed, WideAreaLink)> {
+/// Two hosts and the link between them, which exist until this is dropped.
+struct Network {
+    _link: WideAreaLink,
+    _hosts: [Host; 2],
+}
+
+async fn start(entry: Entry, layout: Layout) -> anyhow::Result<(Testbed, Network)> {
     let mut setup = Setup::new(entry);
     setup.layout = layout;
     let (testbed, hosts) = setup.start_on_hosts().await?;
     let link = WideAreaLink::connect_with(hosts.each_ref(), LINK, "bbr").await?;
-    Ok((testbed, link))
+    let network = Network {
+        _link: link,
+        _hosts: hosts,
+    };
+    Ok((testbed, network))
 }
 
 /// Transfers data until its sender's window has been raised, and returns the idle stream.
@@ -85,7 +95,7 @@ async fn stall_during(
 test_entries!(stalled_downloads_block_no_other, on_hosts check_server());
 
 async fn check_server(entry: Entry) -> anyhow::Result<()> {
-    let (testbed, _link) = start(entry, Layout::UnmeshedServer).await?;
+    let (testbed, _network) = start(entry, Layout::UnmeshedServer).await?;
     let client = &testbed.client;
     let _raised = raise_window(client, Download, client.server_credit()).await?;
     stall_during(client, Download, client.exchange(Http2, MIB)).await?;
@@ -101,13 +111,13 @@ fn stalled_uploads_delay_no_other_connection_to_a_gateway() {
     /// The backend's sidecar has a budget of 20 MiB, and the rest of the path holds little.
     const BEYOND_GATEWAY: usize = 20 * MIB + STALLED * 512 * KIB;
     maille_tests::hosts::run_in_netns(async {
-        let (testbed, _link) = start(Entry::Gateway, Layout::DistantClient).await?;
+        let (testbed, _network) = start(Entry::Gateway, Layout::DistantClient).await?;
         let client = &testbed.client;
         let _raised = raise_window(client, Upload, &client.credit).await?;
         let received = || client.credit.connections()[0].clone();
         let granted_before = received().granted;
         let meanwhile = async {
-            let has_goaway = async || wait::ensure(received().has_goaway, "no GOAWAY".to_owned());
+            let has_goaway = async || wait::ensure(received().has_goaway, "no GOAWAY");
             wait::until("the full connection is retired", TIMEOUT, has_goaway).await?;
             client.abandon_http2_connection().await;
             client.exchange(Http2, MIB).await?;
@@ -127,12 +137,16 @@ mod full_tier {
     test_entries!(a_mix_completes_with_an_unmeshed_server, on_hosts check_mix());
 
     async fn check_mix(entry: Entry) -> anyhow::Result<()> {
-        let (testbed, _link) = start(entry, Layout::UnmeshedServer).await?;
+        let (testbed, _network) = start(entry, Layout::UnmeshedServer).await?;
         mix::run(&testbed.client, tier::seed("FLOW_SEED")).await?;
         testbed.client.server_credit().ensure_never_lowered()
     }
 
-    test_entries!(a_long_download_completes, on_hosts print_rates(Layout::UnmeshedServer, Download));
+    test_entries!(a_long_download_completes, on_hosts print_download_rates());
+
+    async fn print_download_rates(entry: Entry) -> anyhow::Result<()> {
+        print_rates(entry, Layout::UnmeshedServer, Download).await
+    }
 
     #[test]
     fn a_long_upload_to_a_gateway_completes() {
@@ -143,7 +157,7 @@ mod full_tier {
     /// Prints the rate of an HTTP/2 transfer through the proxy, and that of plain TCP without it.
     /// The rates depend on the machine, so they are not checked.
     async fn print_rates(entry: Entry, layout: Layout, direction: Direction) -> anyhow::Result<()> {
-        let (testbed, _link) = start(entry, layout).await?;
+        let (testbed, _network) = start(entry, layout).await?;
         let direct = rate(&testbed.client.without_proxies(), Tcp, direction).await?;
         let proxied = rate(&testbed.client, Http2, direction).await?;
         eprintln!("{entry:?}, {layout:?}: {proxied:.1} MB/s, and {direct:.1} MB/s directly");
