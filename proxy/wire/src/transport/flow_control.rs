@@ -163,7 +163,11 @@ impl WindowTuner {
     fn check(&mut self, connection: &mut impl WindowControl, context: &mut Context<'_>) {
         let received = std::mem::take(&mut self.received);
         let window = &mut self.stream_window;
-        let backlog = self.inboxes.sweep(window.target());
+        let backlog = self.inboxes.sweep(match self.credit {
+            Credit::Sidecar(_) => window.target() as usize,
+            // Streams can fill the connection long before any of them fills a raised window.
+            Credit::Foreign { .. } => memory::stream_window(),
+        });
         self.check_after = CHECK_AFTER + backlog.streams * CHECK_AFTER_PER_STREAM;
         let round_trip = window.round_trip();
         let demand = self.demand.update(received, round_trip, Instant::now());

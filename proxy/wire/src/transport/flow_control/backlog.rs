@@ -45,13 +45,14 @@ impl Backlog {
 pub(crate) struct Inboxes(Mutex<HashMap<StreamId, Arc<Mutex<UnreadData>>, RandomState>>);
 
 impl Inboxes {
-    /// Compacts the data that has waited since the last sweep, and measures all of it.
-    pub(super) fn sweep(&self, stream_window: u32) -> Backlog {
+    /// Compacts the data that has waited since the last sweep, and measures all of it. A stream
+    /// with such data is stalled if it holds more than half of `stream_window`.
+    pub(super) fn sweep(&self, stream_window: usize) -> Backlog {
         let mut backlog = Backlog::default();
         for data in self.0.lock().values() {
             let mut data = data.lock();
             let unread = data.stream.flow_control().used_capacity();
-            let is_stalled = data.old > 0 && unread > stream_window as usize / 2;
+            let is_stalled = data.old > 0 && unread > stream_window / 2;
             data.stall =
                 is_stalled.then(|| StallGuard::new(StreamHalf::Receiving, data.account.clone()));
             data.compact();
