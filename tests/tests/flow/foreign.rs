@@ -11,7 +11,7 @@ use maille_tests::{tier, wait};
 use crate::application::Direction::{self, Download, Upload};
 use crate::application::Protocol::{self, Http2, Tcp};
 use crate::application::{Client, CreditLog, Stream};
-use crate::testbed::{Entry, Layout, Setup, Testbed, test_entries};
+use crate::testbed::{Entry, Layout, Setup, Testbed, direct_client_on, test_entries};
 use crate::{KIB, MIB, TIMEOUT, mix};
 
 /// The link of the incident `distant`. Its rate is above what TCP's default buffers allow.
@@ -31,7 +31,7 @@ const STALLED_SIZE: usize = 3 * MIB;
 /// Two hosts and the link between them, which exist until this is dropped.
 struct Network {
     _link: WideAreaLink,
-    _hosts: [Host; 2],
+    hosts: [Host; 2],
 }
 
 async fn start(entry: Entry, layout: Layout) -> anyhow::Result<(Testbed, Network)> {
@@ -39,10 +39,7 @@ async fn start(entry: Entry, layout: Layout) -> anyhow::Result<(Testbed, Network
     setup.layout = layout;
     let (testbed, hosts) = setup.start_on_hosts().await?;
     let link = WideAreaLink::connect_with(hosts.each_ref(), LINK, "bbr").await?;
-    let network = Network {
-        _link: link,
-        _hosts: hosts,
-    };
+    let network = Network { _link: link, hosts };
     Ok((testbed, network))
 }
 
@@ -142,11 +139,8 @@ mod full_tier {
         testbed.client.server_credit().ensure_never_lowered()
     }
 
-    test_entries!(a_long_download_completes, on_hosts print_download_rates());
-
-    async fn print_download_rates(entry: Entry) -> anyhow::Result<()> {
-        print_rates(entry, Layout::UnmeshedServer, Download).await
-    }
+    test_entries!(a_long_download_from_a_sidecar_completes, on_hosts print_meshed());
+    test_entries!(a_long_download_from_an_unmeshed_server_completes, on_hosts print_unmeshed());
 
     #[test]
     fn a_long_upload_to_a_gateway_completes() {
@@ -154,27 +148,42 @@ mod full_tier {
         maille_tests::hosts::run_in_netns(printing);
     }
 
-    /// Prints the rate of an HTTP/2 transfer through the proxy, and that of plain TCP without it.
-    /// The rates depend on the machine, so they are not checked.
+    async fn print_meshed(entry: Entry) -> anyhow::Result<()> {
+        print_rates(entry, Layout::Meshed, Download).await
+    }
+
+    async fn print_unmeshed(entry: Entry) -> anyhow::Result<()> {
+        print_rates(entry, Layout::UnmeshedServer, Download).await
+    }
+
+    /// Prints the rates of an HTTP/2 transfer through the mesh, and of plain TCP without it. They
+    /// depend on the machine, so they are not checked.
     async fn print_rates(entry: Entry, layout: Layout, direction: Direction) -> anyhow::Result<()> {
-        let (testbed, _network) = start(entry, layout).await?;
-        let direct = rate(&testbed.client.without_proxies(), Tcp, direction).await?;
-        let proxied = rate(&testbed.client, Http2, direction).await?;
-        eprintln!("{entry:?}, {layout:?}: {proxied:.1} MB/s, and {direct:.1} MB/s directly");
+        let (testbed, network) = start(entry, layout).await?;
+        let direct = rates(&direct_client_on(&network.hosts).await?, Tcp, direction).await?;
+        let meshed = rates(&testbed.client, Http2, direction).await?;
+        eprintln!("{entry:?}, {layout:?}: {meshed}; directly {direct}");
         Ok(())
     }
 
-    /// Returns the MB/s of a transfer on a new connection.
-    async fn rate(
+    /// Transfers 200 MB on a new connection, and describes the speed.
+    async fn rates(
         client: &Client,
         protocol: Protocol,
         direction: Direction,
-    ) -> anyhow::Result<f64> {
-        const MEGABYTES: usize = 200;
+    ) -> anyhow::Result<String> {
         let mut stream = client.open_endless(protocol, direction).await?;
-        let started = Instant::now();
-        let transfer = stream.pipe(direction).advance_to(MEGABYTES * 1_000_000);
-        client.progress.unless_blocked(transfer).await?;
-        Ok(MEGABYTES as f64 / started.elapsed().as_secs_f64())
+        let mut seconds = Vec::new();
+        for position in [100_000_000, 200_000_000] {
+            let started = Instant::now();
+            let transfer = stream.pipe(direction).advance_to(position);
+            client.progress.unless_blocked(transfer).await?;
+            seconds.push(started.elapsed().as_secs_f64());
+        }
+        let overall = 200.0 / (seconds[0] + seconds[1]);
+        let steady = 100.0 / seconds[1];
+        Ok(format!(
+            "{overall:.1} MB/s ({steady:.1} in the second half)"
+        ))
     }
 }

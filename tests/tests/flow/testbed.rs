@@ -219,6 +219,14 @@ pub(crate) fn direct_client() -> anyhow::Result<Client> {
     ))
 }
 
+/// Like [`direct_client`], with the client and the server on these hosts.
+pub(crate) async fn direct_client_on([client, server]: &[Host; 2]) -> anyhow::Result<Client> {
+    let listeners = Listeners::allocate(server.address);
+    let server = server.run(async move { Server::start(listeners) }).await?;
+    let runtime = client.run(async { Ok(Handle::current()) }).await?;
+    Ok(Client::new(server, listeners, runtime, SIDECAR_STREAMS))
+}
+
 async fn await_registration(replica: &Sidecar) -> anyhow::Result<()> {
     wait::until("the replica is registered", TIMEOUT, async || {
         let response = client::get(replica.metrics, "/registered").await?;

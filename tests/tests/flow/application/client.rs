@@ -55,16 +55,6 @@ impl Client {
         }
     }
 
-    /// Returns a client on the same host that connects to the server's own addresses.
-    pub(crate) fn without_proxies(&self) -> Self {
-        Self::new(
-            self.server.clone(),
-            self.server.listeners,
-            self.runtime.clone(),
-            self.streams_per_connection,
-        )
-    }
-
     /// Returns the credit for the server's HTTP/2 responses.
     pub(crate) fn server_credit(&self) -> &CreditLog {
         &self.server.credit

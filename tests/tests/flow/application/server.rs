@@ -39,7 +39,7 @@ impl<T> Arrivals<T> {
 
 /// A server that runs as long as its runtime.
 pub(crate) struct Server {
-    pub(super) listeners: Listeners,
+    listeners: Listeners,
     pub(super) credit: CreditLog,
     pub(super) sockets: Arrivals<(SocketReader, OwnedWriteHalf)>,
     pub(super) streams: Arrivals<(RecvStream, SendResponse<Bytes>)>,
