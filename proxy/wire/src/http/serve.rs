@@ -73,7 +73,9 @@ impl<H: Handler> Http2Server<H> {
             Ok(reservation) => match self.admission.try_admit() {
                 Some(slot) => Ok((slot, reservation)),
                 None => tokio::select! {
-                    slot = self.admission.admit(RouteKey::new(uri)) =>  slot.map(|slot| (slot, reservation)),
+                    slot = self.admission.admit(RouteKey::new(uri)) => {
+                        slot.map(|slot| (slot, reservation))
+                    }
                     _ = poll_fn(|context| stream.respond.stream.poll_reset(context)) => return,
                 },
             },
