@@ -32,8 +32,12 @@ pub enum Failure {
     Refused,
     /// The endpoint closed its connection without processing the stream.
     Unprocessed,
-    /// The connection or stream was reset before the response.
+    /// The connection or stream was reset before the response. The request may have caused that.
     Reset,
+    /// The server closed the connection, evidently without having read the request.
+    Unread,
+    /// The server's sidecar stopped responding while the request waited.
+    Silent,
     /// The route timeout, or the per-try timeout of the last attempt, expired.
     Timeout,
     /// The service's circuit breaker rejected the request.
@@ -100,7 +104,7 @@ impl Failure {
             Self::Connect => ("connect", "cannot connect to the endpoint"),
             Self::Tls => ("tls", "cannot establish TLS with the endpoint"),
             Self::Refused | Self::Unprocessed => ("refused", "the endpoint refused the stream"),
-            Self::Reset => (
+            Self::Reset | Self::Unread | Self::Silent => (
                 "reset",
                 "the connection or stream was reset before the response",
             ),
@@ -164,7 +168,9 @@ impl Failure {
             | Self::Tls
             | Self::Refused
             | Self::Unprocessed
-            | Self::Reset => (StatusCode::SERVICE_UNAVAILABLE, 14),
+            | Self::Reset
+            | Self::Unread
+            | Self::Silent => (StatusCode::SERVICE_UNAVAILABLE, 14),
         }
     }
 
@@ -196,6 +202,8 @@ impl Failure {
                 | Self::Refused
                 | Self::Unprocessed
                 | Self::Reset
+                | Self::Unread
+                | Self::Silent
                 | Self::Timeout
                 | Self::BadResponse
         )

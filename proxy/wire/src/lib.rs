@@ -1,5 +1,6 @@
 //! The wire protocols: TLS, HTTP, `maille/1` and opaque TCP, and their detection.
 
+pub mod delivery;
 pub mod h1_syntax;
 pub mod tls;
 pub mod transport;

@@ -4,7 +4,7 @@
 //! exchange, `http/1.0`, nothing for HTTP/1.1, or `tcp` for a CONNECT stream of opaque bytes. An
 //! HTTP/1 upgrade is an extended CONNECT (RFC 8441) whose `:protocol` is the `Upgrade` header. Its
 //! method is in `maille-method` unless it is GET, and a 101 returns as 200 with `maille-upgrade`.
-//! [`UNPROCESSED`] is an additional error code.
+//! [`UNPROCESSED`] and [`INTERRUPTED`] are additional error codes.
 //!
 //! Heads and trailers carry the fields of [`crate::h1_syntax::Verbatim`], and heads may carry
 //! [`LENGTH`] and [`CLIENT`]. A PING stands for a keepalive ping of the client application. The
@@ -80,6 +80,10 @@ pub(crate) const HTTP_10: HeaderValue = HeaderValue::from_static("http/1.0");
 /// The reset code for a request that the application did not process before it closed its
 /// connection. Peers that do not know the code treat it as a generic error (RFC 9113 §7).
 pub const UNPROCESSED: u32 = u32::from_be_bytes(*b"mail");
+/// The reset code for a request that the application may have read before it failed. Between
+/// sidecars, INTERNAL_ERROR before a response means that it had not. A sidecar of 0.5.0 sends that
+/// in both cases and retries after either code, so an upgrade fails no request that it would retry.
+pub const INTERRUPTED: u32 = u32::from_be_bytes(*b"mai2");
 
 /// Returns whether there is a `maille-` header. This costs less than looking up several names.
 pub(crate) fn has_mesh_headers(headers: &HeaderMap) -> bool {

@@ -1,5 +1,6 @@
 //! Routes, load balancing, retries and timeouts.
 
+mod applications;
 pub(crate) mod balancing;
 pub(crate) mod grpc_routes;
 pub(crate) mod filters;

@@ -19,7 +19,8 @@ pub struct TrafficPolicySpec {
     #[serde(default, skip_serializing_if = "is_default")]
     pub balancer: Option<Balancer>,
     /// The retry policy. Without one, Maille's own proxy retries GET, HEAD, OPTIONS and TRACE
-    /// requests once if the connection or stream fails before a response arrives. Default: off.
+    /// requests once if the application evidently had not read them, or its host is silent.
+    /// Default: off.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retries: Option<Retries>,
     /// The timeout for the whole request, including retries. A route's timeout takes precedence.

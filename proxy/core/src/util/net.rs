@@ -20,7 +20,9 @@ pub use listening::other_user_listens;
 pub use prefixed::Prefixed;
 pub use redirected::{has_virtual_routes, is_local, is_redirected, source_address};
 pub use service_manager::{ServiceManager, notify_ready};
-pub use sock_diag::{SockDiag, SocketOwner, is_trusted_uid, min_round_trip, retransmissions};
+pub use sock_diag::{
+    SockDiag, SocketOwner, is_trusted_uid, min_round_trip, retransmissions, unacknowledged_bytes,
+};
 pub(crate) use source_ports::ephemeral_ports;
 pub use transparent::{TransparentSockets, acquire_capability, drop_capability, is_transparent};
 

@@ -323,9 +323,10 @@ impl Handler for PortHandler {
         match self.caller.peer {
             Some(_) => {
                 let result = self.caller.respond_to_peer(self.port, request).await;
-                // Plain HTTP/2 clients know only this reason for an unprocessed request.
+                // Plain HTTP/2 clients know only the standard reasons.
                 result.map_err(|reason| match u32::from(reason) {
                     transport::UNPROCESSED => Reason::REFUSED_STREAM,
+                    transport::INTERRUPTED => Reason::INTERNAL_ERROR,
                     _ => reason,
                 })
             }

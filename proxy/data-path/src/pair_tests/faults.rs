@@ -32,6 +32,7 @@ fn delaying(delay: Duration) -> Faults {
 /// Returns an action that makes up to three attempts on gateway errors.
 fn retrying() -> Forward {
     let retry = RetryPolicy {
+        safe_only: false,
         on: RetryOn {
             gateway_error: true,
             ..RetryOn::default()
@@ -64,9 +65,10 @@ async fn a_fault_is_retried_like_the_failure_that_it_imitates() {
     };
     check(retrying(), abort(503), 503, ("abort", 3.0)).await;
     check(retrying(), abort(500), 500, ("abort", 1.0)).await;
-    // Without a retry policy, a GET is retried once after a reset.
-    let reset = failing(InjectedFailure::Reset);
-    check(forward(), reset, 503, ("reset", 2.0)).await;
+    // A reset imitates a crash, which only a retry policy retries.
+    let reset = || failing(InjectedFailure::Reset);
+    check(retrying(), reset(), 503, ("reset", 3.0)).await;
+    check(forward(), reset(), 503, ("reset", 1.0)).await;
 }
 
 #[tokio::test]

@@ -104,19 +104,23 @@ async fn a_request_that_kills_its_worker_is_not_sent_to_the_others() {
 }
 
 #[tokio::test]
-async fn only_the_retry_policy_repeats_a_request_that_the_application_has_read() {
-    for (method, has_retries, expected) in [
-        ("GET", true, 2),
-        ("PUT", true, 1),
-        ("GET", false, 1),
-        ("PUT", false, 1),
-        ("DELETE", false, 1),
+async fn only_a_retry_policy_repeats_a_request_that_the_application_has_read() {
+    let mut on_reset = forward();
+    on_reset.retry.safe_only = false;
+    let on_reset = || vec![route(RouteAction::Forward(on_reset.clone()))];
+    let by_default = || vec![route(RouteAction::Forward(forward()))];
+    for (method, routes, expected) in [
+        ("GET", on_reset(), 2),
+        ("PUT", on_reset(), 2),
+        ("GET", by_default(), 1),
+        ("PUT", by_default(), 1),
+        ("GET", without_retries(), 1),
+        ("PUT", without_retries(), 1),
+        ("DELETE", without_retries(), 1),
     ] {
         let (app, crashes, mut idle) = closing_server(1);
         let pair = ProxyPair::new(app, Protocol::Http1).await;
-        if !has_retries {
-            pair.route(without_retries());
-        }
+        pair.route(routes);
         assert_eq!(get(pair.listen, "/").await.0, 200);
         idle.recv().await.unwrap();
         let request = format!("{method} /die HTTP/1.1\r\nconnection: close\r\n\r\n");
@@ -154,7 +158,7 @@ async fn next_stream(connection: &mut TcpStream) -> Option<u32> {
 #[tokio::test]
 async fn get_on_a_closing_http2_connection_is_retried() {
     let (sender, mut idle) = mpsc::unbounded_channel();
-    // The server closes an idle connection on the next request, without GOAWAY.
+    // The server closes an idle connection as the next request arrives, without GOAWAY.
     let app = apps::raw(move |mut connection| {
         let sender = sender.clone();
         async move {
@@ -168,7 +172,7 @@ async fn get_on_a_closing_http2_connection_is_retried() {
             let waiting = tokio::time::timeout(IDLE, next_stream(&mut connection));
             if waiting.await.is_err() {
                 sender.send(()).ok();
-                next_stream(&mut connection).await;
+                connection.peek(&mut [0]).await.ok();
             }
         }
     });
@@ -177,7 +181,7 @@ async fn get_on_a_closing_http2_connection_is_retried() {
     assert_eq!(get(pair.listen, "/").await.0, 200);
     idle.recv().await.unwrap();
     assert_eq!(get(pair.listen, "/").await.0, 200);
-    // The server may have processed the request.
+    // A reset does not prove that the request was unread.
     pair.route(without_retries());
     idle.recv().await.unwrap();
     assert_eq!(get(pair.listen, "/").await.0, 503);
@@ -196,7 +200,7 @@ fn exiting_server() -> (SocketAddr, oneshot::Receiver<()>) {
         send_ok(&mut stream).await;
         assert!(goes_idle(&stream).await, "the next request came too soon");
         sender.send(()).unwrap();
-        next_head(&mut stream).await;
+        stream.peek(&mut [0]).await.ok();
     });
     (address, idle)
 }

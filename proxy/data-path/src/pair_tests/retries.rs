@@ -1,6 +1,8 @@
 //! Tests of retries, the retry budget, timeouts and outlier ejection.
 #![allow(clippy::unwrap_used)]
 
+mod default;
+
 use super::http2::{client, grpc_request, next_data};
 use crate::pair::{ProxyPair, endpoint, forward, route};
 use bytes::Bytes;
@@ -274,16 +276,17 @@ async fn streaming_body_continues_on_the_next_attempt() {
     send_in_two_parts(&pair, &mut progress, &"x".repeat(100_000)).await;
 }
 
-/// Starts a server that aborts the first request without a response. Also returns the request
-/// count.
+/// Starts a server that closes its first connection without reading the request. Also returns the
+/// request count.
 fn aborting_server() -> (SocketAddr, Arc<AtomicUsize>) {
     let requests = Arc::new(AtomicUsize::new(0));
     let counter = requests.clone();
     let app = apps::raw(move |mut stream| {
         let number = counter.fetch_add(1, Ordering::SeqCst);
         async move {
-            assert!(stream.read(&mut [0; 1_024]).await.unwrap() > 0);
+            stream.peek(&mut [0]).await.unwrap();
             if number > 0 {
+                assert!(stream.read(&mut [0; 1_024]).await.unwrap() > 0);
                 let response = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
                 stream.write_all(response).await.unwrap();
             }

@@ -9,6 +9,7 @@ use proxy_core::util::log_throttle::LogThrottle;
 use proxy_core::util::memory::StallAccount;
 use proxy_core::util::supervise::Tasks;
 use proxy_rules::snapshot::TlsOrigination;
+use proxy_wire::delivery::Delivery;
 use proxy_wire::http::HttpClient;
 use proxy_wire::tcp::Stream;
 use proxy_wire::tls::ExternalTlsClient;
@@ -93,11 +94,15 @@ impl BackendTlsConnector {
 
     async fn open_http2(&self, timeout: Duration) -> Result<Arc<Connection>, DialError> {
         let io = self.open(true, timeout).await?.into_io();
+        let delivery = Arc::<Delivery>::default();
+        let io = delivery.track(io, |io| io.get_ref().socket());
         let opened = Connection::open(io, ServerKind::Other, &self.limits, &self.tasks).await;
-        opened.map_err(|error| DialError::Http2 {
+        let connection = opened.map_err(|error| DialError::Http2 {
             address: self.address,
             reason: error.to_string(),
-        })
+        })?;
+        connection.delivery.get_or_init(|| delivery);
+        Ok(connection)
     }
 }
 

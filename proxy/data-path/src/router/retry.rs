@@ -89,7 +89,7 @@ impl RequestSender<'_> {
                 timeout: per_try_timeout,
                 deadline: self.deadline,
                 may_fail_over: retries < max_retries
-                    && should_retry::<()>(policy, &Err(Failure::Reset)),
+                    && should_retry::<()>(policy, &Err(Failure::Silent)),
             };
             let injected = match &self.forward.faults {
                 // Boxed, so that it takes no space in the tasks of other routes.
@@ -137,7 +137,10 @@ impl RequestSender<'_> {
                 return final_result(result, attempt);
             }
             permit = self.cluster.try_retry();
+            // A server closes all its idle connections at once, and has done no work for these.
+            let is_free = policy.safe_only && matches!(result, Err(Failure::Unread));
             if permit.is_none()
+                && !is_free
                 && !attempt
                     .as_ref()
                     .is_some_and(|it| self.is_stranded(it, original))

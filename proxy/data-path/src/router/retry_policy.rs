@@ -44,8 +44,12 @@ fn is_retriable_failure(policy: &RetryPolicy, failure: Failure) -> bool {
         Failure::Refused | Failure::Unprocessed => {
             on.refused_stream || on.server_error || on.gateway_error
         }
+        // The request may have crashed its server.
+        Failure::Reset if policy.safe_only => false,
         // A missing response counts as a 5xx, as in Envoy.
-        Failure::Reset => on.reset || on.server_error || on.gateway_error,
+        Failure::Reset | Failure::Unread | Failure::Silent => {
+            on.reset || on.server_error || on.gateway_error
+        }
         Failure::BadResponse => on.server_error || on.gateway_error,
         Failure::Timeout => {
             policy.on_timeout || on.server_error || on.gateway_error || on.deadline_exceeded
@@ -120,6 +124,8 @@ mod tests {
             Err(Failure::Refused),
             Err(Failure::Timeout),
             Err(Failure::NoEndpoint),
+            Err(Failure::Unread),
+            Err(Failure::Silent),
         ];
         let check = |set: fn(&mut RetryOn) -> &mut bool, expected: &[usize]| {
             let mut on = RetryOn::default();
@@ -130,8 +136,8 @@ mod tests {
                 .collect();
             assert_eq!(retried, expected, "{on:?}");
         };
-        check(|on| &mut on.server_error, &[0, 1, 9, 10, 11, 12]);
-        check(|on| &mut on.gateway_error, &[1, 9, 10, 11, 12]);
+        check(|on| &mut on.server_error, &[0, 1, 9, 10, 11, 12, 14, 15]);
+        check(|on| &mut on.gateway_error, &[1, 9, 10, 11, 12, 14, 15]);
         check(|on| &mut on.retriable_status_codes, &[2]);
         check(|on| &mut on.cancelled, &[4]);
         check(|on| &mut on.deadline_exceeded, &[5, 12]);
@@ -139,7 +145,20 @@ mod tests {
         check(|on| &mut on.internal, &[7]);
         check(|on| &mut on.unavailable, &[8]);
         check(|on| &mut on.connect_failure, &[9]);
-        check(|on| &mut on.reset, &[10]);
+        check(|on| &mut on.reset, &[10, 14, 15]);
         check(|on| &mut on.refused_stream, &[11]);
+    }
+
+    #[test]
+    fn the_default_does_not_retry_a_request_that_may_have_crashed_its_server() {
+        for (failure, expected) in [
+            (Failure::Unread, true),
+            (Failure::Silent, true),
+            (Failure::Reset, false),
+            (Failure::Injected(InjectedFailure::Reset), false),
+        ] {
+            let is_retried = should_retry::<()>(&RetryPolicy::default(), &Err(failure));
+            assert_eq!(is_retried, expected, "{failure:?}");
+        }
     }
 }

@@ -161,7 +161,8 @@ pub struct Backend {
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RetryPolicy {
-    /// Whether to retry only safe methods (RFC 9110 §9.2.1).
+    /// Whether to retry only safe methods (RFC 9110 §9.2.1), and after a reset only if the server
+    /// had evidently not read the request, or is silent.
     pub safe_only: bool,
     /// The conditions that trigger a retry.
     pub on: RetryOn,
@@ -192,8 +193,8 @@ pub struct RetryPolicy {
 }
 
 impl Default for RetryPolicy {
-    /// Retries a safe request once if the exchange is reset before any response, as happens when an
-    /// application exits with requests in flight. RFC 9110 §9.2.2 leaves this to the proxy.
+    /// Retries a safe request once if it crossed the close of its connection, or its server went
+    /// silent. A request that the server has read may have crashed it, and would crash the next.
     fn default() -> Self {
         Self {
             safe_only: true,

@@ -78,7 +78,7 @@ impl ExchangeError {
     pub fn failure(&self) -> Failure {
         match self {
             Self::Unsent(_, failure) | Self::Failed(failure) => *failure,
-            Self::Abandoned => Failure::Reset,
+            Self::Abandoned => Failure::Silent,
         }
     }
 }
@@ -125,11 +125,12 @@ pub fn reported_by_server(headers: &HeaderMap) -> Option<&'static str> {
 /// Returns the stream reset reason that reports a failure to the client's sidecar, so that
 /// it can retry. Returns `None` if the failure is sent as a response.
 ///
-/// REFUSED_STREAM means that the request was not processed (RFC 9113 §8.7). The reason used for
-/// a reset makes no such promise.
+/// REFUSED_STREAM means that the request was not processed (RFC 9113 §8.7). The reasons for a
+/// reset and for an unread request make no such promise.
 pub fn reset_reason(failure: Failure) -> Option<Reason> {
     match failure {
-        Failure::Reset => Some(Reason::INTERNAL_ERROR),
+        Failure::Reset => Some(Reason::from(transport::INTERRUPTED)),
+        Failure::Unread => Some(Reason::INTERNAL_ERROR),
         // An application that did not accept the connection has not processed the request
         // either.
         Failure::Refused | Failure::Connect => Some(Reason::REFUSED_STREAM),

@@ -61,6 +61,11 @@ impl Stream {
         }
     }
 
+    /// Returns the socket, unless other connections share it.
+    pub(crate) fn socket(&self) -> Option<&tokio::net::TcpStream> {
+        self.transport.socket()
+    }
+
     /// Makes the next read fail if it would begin with forbidden bytes.
     pub fn forbid_prefix(&mut self, is_forbidden: PrefixTest) {
         let bytes = BytesMut::new();

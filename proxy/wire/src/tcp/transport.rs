@@ -25,7 +25,7 @@ pub enum Transport {
 
 impl Transport {
     /// Returns the socket, unless other connections share it.
-    pub(super) fn socket(&self) -> Option<&TcpStream> {
+    pub fn socket(&self) -> Option<&TcpStream> {
         match self {
             Self::Tcp(socket) => Some(socket),
             Self::Tls(tls) => Some(tls.get_ref().0.get_ref()),

@@ -12,6 +12,7 @@ use super::receive::RecvBody;
 use super::{
     IDLE_TIMEOUT, MAX_APPLICATION_FRAME_SIZE, MAX_STREAMS, SMALL_FRAME_BUDGET, max_header_list_size,
 };
+use crate::delivery::Delivery;
 use bytes::Bytes;
 use h2::RecvStream;
 use h2::client::SendRequest;
@@ -52,6 +53,8 @@ pub struct Connection {
     silence: Notify,
     /// The requests that wait for the head of their response.
     waiting: AtomicU32,
+    /// Set if the connection's stream is tracked.
+    pub delivery: OnceLock<Arc<Delivery>>,
     /// Set if the server is an endpoint's sidecar.
     pub(super) peer: OnceLock<Peer>,
     /// Set if that sidecar is distant.
@@ -160,6 +163,7 @@ impl Connection {
             reads,
             silence: Notify::new(),
             waiting: AtomicU32::new(0),
+            delivery: OnceLock::new(),
             peer: OnceLock::new(),
             bulk: OnceLock::new(),
             permit: Mutex::default(),
@@ -274,6 +278,11 @@ impl StreamLease {
         let mut body = RecvBody::new(stream, &self.connection.inboxes);
         body.meter = self.meter.clone();
         body
+    }
+
+    /// Returns the record of the writes that the server has read.
+    pub(crate) fn delivery(&self) -> Option<&Delivery> {
+        self.connection.delivery.get().map(|delivery| &**delivery)
     }
 
     /// Returns the kind of server.

@@ -6,6 +6,7 @@ use super::connector::{ConnectionLifetime, MtlsConnector};
 use super::external::{ExternalConnector, ExternalStream};
 use super::peer::{Peer, TcpPath};
 use super::placement::{StreamUse, place};
+use crate::delivery::Delivery;
 use crate::tls::TlsError;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -315,6 +316,7 @@ impl Http2Pool {
                 reason: error.to_string(),
             }
         };
+        let delivery = Arc::<Delivery>::default();
         let (connection, lifetime) = match &self.connector {
             Connector::Plain(dialer) => {
                 let stream = dialer.connect(timeout).await?;
@@ -323,6 +325,7 @@ impl Http2Pool {
                     .map_err(|error| ConnectError::Closed(error.kind()))?;
                 let path = TcpPath::of(&stream);
                 let server = ServerKind::Other;
+                let stream = delivery.track(stream, |socket| Some(socket));
                 let opened =
                     Connection::open_on_path(stream, path, server, &self.limits, &self.tasks).await;
                 (opened.map_err(handshake_error(address))?, None)
@@ -331,8 +334,14 @@ impl Http2Pool {
                 let (stream, address) = connector.dial(timeout).await?;
                 let (server, limits, tasks) = (ServerKind::Other, &self.limits, &self.tasks);
                 let opened = match stream {
-                    ExternalStream::Plain(io) => Connection::open(io, server, limits, tasks).await,
-                    ExternalStream::Tls(io) => Connection::open(*io, server, limits, tasks).await,
+                    ExternalStream::Plain(io) => {
+                        let io = delivery.track(io, |socket| Some(socket));
+                        Connection::open(io, server, limits, tasks).await
+                    }
+                    ExternalStream::Tls(io) => {
+                        let io = delivery.track(*io, |tls| Some(tls.get_ref().0.get_ref()));
+                        Connection::open(io, server, limits, tasks).await
+                    }
                 };
                 (opened.map_err(handshake_error(address))?, None)
             }
@@ -344,6 +353,7 @@ impl Http2Pool {
                 self.has_reached_sidecar.store(is_sidecar, Relaxed);
                 let (socket, session) = tls.get_mut();
                 let path = TcpPath::tune(socket, session);
+                let tls = delivery.track(tls, |tls| Some(tls.get_ref().0.get_ref()));
                 let opened =
                     Connection::open_on_path(tls, path, server, &self.limits, &self.tasks).await;
                 let connection = opened.map_err(handshake_error(mtls.address()))?;
@@ -361,6 +371,8 @@ impl Http2Pool {
                 (connection, Some(lifetime))
             }
         };
+        // A custom connector has set its own.
+        connection.delivery.get_or_init(|| delivery);
         *connection.permit.lock() = permit;
         let lease = connection.lease().ok_or(DialError::Full)?;
         self.connections().push(PoolEntry {

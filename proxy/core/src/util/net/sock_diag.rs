@@ -1,5 +1,5 @@
 //! Socket lookups with `sock_diag(7)`: the UID at the other end of a local connection, and the
-//! retransmissions and round-trip time of a connection.
+//! retransmissions, unacknowledged bytes and round-trip time of a connection.
 
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -66,6 +66,7 @@ struct SocketInfo {
     inode: u32,
     /// The retransmissions or TCP probes since the peer's last acknowledgement.
     retransmissions: u8,
+    unacknowledged_bytes: u32,
     min_round_trip: Option<Duration>,
 }
 
@@ -136,6 +137,11 @@ impl SockDiag {
 /// kernel does not support the query, or has no such connection.
 pub fn retransmissions(local: SocketAddr, remote: SocketAddr) -> io::Result<u8> {
     Ok(look_up(local, remote)?.retransmissions)
+}
+
+/// Returns how many written bytes the peer has not acknowledged. Fails like [`retransmissions`].
+pub fn unacknowledged_bytes(local: SocketAddr, remote: SocketAddr) -> io::Result<u32> {
+    Ok(look_up(local, remote)?.unacknowledged_bytes)
 }
 
 /// Returns a connection's lowest round-trip time, if the kernel reports it. Unlike the duration of
@@ -334,6 +340,7 @@ fn parse_socket(body: &[u8]) -> Option<SocketInfo> {
         uid: u32_at(body, 64)?,
         inode: u32_at(body, 68)?,
         retransmissions: body[3],
+        unacknowledged_bytes: u32_at(body, 60)?,
     })
 }
 

@@ -2,6 +2,7 @@
 //!
 //! A request is never sent again here. Only the client's sidecar decides on retries.
 
+use crate::delivery::Delivery;
 use crate::http::BoxedRequest;
 use crate::http::body::Body;
 use crate::http::failure::{ExchangeError, Failure};
@@ -30,7 +31,7 @@ use tokio::sync::oneshot;
 ///
 /// `queue` is called before the request waits for a connection, and its result is held meanwhile.
 /// `may_fail_over` is called while the peer does not respond to probes. If it returns true, or the
-/// peer's host is unreachable, the request fails with [`Failure::Reset`].
+/// peer's host is unreachable, the request fails with [`Failure::Silent`].
 pub async fn exchange<Q>(
     peer: &Arc<Http2Pool>,
     timeout: Duration,
@@ -48,11 +49,23 @@ pub async fn exchange<Q>(
         Ok(ready) => ready,
         Err(failure) => return Err(ExchangeError::Unsent(request, failure)),
     };
-    let mut exchange = H2Exchange::start(&lease, send, port, request, peer.limits())?;
+    let position = lease.delivery().map(Delivery::position);
+    // A server may crash on a request's head, and leave only its body unread.
+    let has_body = !request.body().is_end_stream();
+    let refine = |failure| match lease.delivery().zip(position) {
+        Some((delivery, position))
+            if failure == Failure::Reset && !has_body && delivery.is_unread(position) =>
+        {
+            Failure::Unread
+        }
+        _ => failure,
+    };
+    let started = H2Exchange::start(&lease, send, port, request, peer.limits());
+    let mut exchange = started.map_err(refine)?;
     let should_give_up = |silence| silence == Silence::Unreachable || may_fail_over();
     let response = tokio::select! {
         biased;
-        response = poll_fn(|context| exchange.poll(context)) => response?,
+        response = poll_fn(|context| exchange.poll(context)) => response.map_err(refine)?,
         () = lease.given_up(should_give_up) => return Err(ExchangeError::Abandoned),
     };
     // The body continues after the response has begun, as in a gRPC stream.
@@ -112,7 +125,7 @@ impl H2Exchange {
         mesh::prepare_request(&mut parts, server, port, upgrade.as_ref())?;
         let is_empty = body.is_end_stream();
         let sent = send.send_request(Request::from_parts(parts, ()), is_empty);
-        let (response, stream) = sent.map_err(|error| classify_h2_error(&error))?;
+        let (response, stream) = sent.map_err(|error| classify_h2_error(&error, server))?;
         Ok(Self {
             server,
             limits,
@@ -135,7 +148,8 @@ impl H2Exchange {
             }
         }
         if let Poll::Ready(response) = self.response.poll_unpin(context) {
-            return Poll::Ready(self.restore(response.map_err(|error| classify_h2_error(&error))?));
+            let response = response.map_err(|error| classify_h2_error(&error, self.server))?;
+            return Poll::Ready(self.restore(response));
         }
         if let Some(Poll::Ready(sent)) = self.sending.as_mut().map(|it| it.poll_unpin(context)) {
             self.sending = None;
@@ -197,12 +211,18 @@ pub(in crate::http) fn classify_dial_error(error: &DialError) -> Failure {
     }
 }
 
-fn classify_h2_error(error: &h2::Error) -> Failure {
+fn classify_h2_error(error: &h2::Error, server: ServerKind) -> Failure {
     match error.reason() {
         Some(Reason::REFUSED_STREAM) => Failure::Refused,
         // Only the streams after the last one that a GOAWAY names get this (RFC 9113 §6.8).
         Some(Reason::NO_ERROR) if error.is_go_away() && error.is_remote() => Failure::Unprocessed,
         Some(reason) if u32::from(reason) == transport::UNPROCESSED => Failure::Unprocessed,
+        // A sidecar reports every other reset with `transport::INTERRUPTED`.
+        Some(Reason::INTERNAL_ERROR)
+            if server == ServerKind::Proxy && error.is_reset() && error.is_remote() =>
+        {
+            Failure::Unread
+        }
         // `h2` has found the response malformed or too large.
         Some(Reason::PROTOCOL_ERROR) if error.is_reset() && error.is_library() => {
             Failure::BadResponse
@@ -211,5 +231,47 @@ fn classify_h2_error(error: &h2::Error) -> Failure {
             tracing::debug!(%error, "request failed before the response");
             Failure::Reset
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::http::reset_reason;
+
+    /// Returns the failure that a client sees when a server resets its request with `reason`.
+    async fn failure_after(reason: Reason, server: ServerKind) -> Failure {
+        let (client_io, server_io) = tokio::io::duplex(1_024);
+        tokio::spawn(async move {
+            let mut connection = h2::server::handshake(server_io).await.unwrap();
+            while let Some(Ok((_, mut respond))) = connection.accept().await {
+                respond.send_reset(reason);
+            }
+        });
+        let (mut send, connection) = h2::client::handshake(client_io).await.unwrap();
+        tokio::spawn(connection);
+        let request = Request::get("http://a/").body(()).unwrap();
+        let (response, _) = send.send_request(request, true).unwrap();
+        classify_h2_error(&response.await.unwrap_err(), server)
+    }
+
+    #[tokio::test]
+    async fn only_a_sidecar_reports_an_unread_request() {
+        for failure in [Failure::Reset, Failure::Unread] {
+            let reason = reset_reason(failure).unwrap();
+            assert_eq!(failure_after(reason, ServerKind::Proxy).await, failure);
+            assert_eq!(
+                failure_after(reason, ServerKind::Other).await,
+                Failure::Reset
+            );
+        }
+    }
+
+    /// That release sends this code for a closed idle connection too.
+    #[tokio::test]
+    async fn the_reset_of_a_sidecar_of_0_5_0_counts_as_unread() {
+        let failure = failure_after(Reason::INTERNAL_ERROR, ServerKind::Proxy).await;
+        assert_eq!(failure, Failure::Unread);
     }
 }

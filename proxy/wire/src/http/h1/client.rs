@@ -5,6 +5,7 @@
 use super::connection::{Connection, ReadError};
 use super::incoming::Incoming;
 use super::outgoing::{self, Outgoing, WriteError};
+use crate::delivery::has_unread_bytes;
 use crate::h1_syntax::{Head, SectionReader, SyntaxError, encode_request, parse_response};
 use crate::http::BoxedRequest;
 use crate::http::body::Body;
@@ -21,7 +22,34 @@ use http::{HeaderValue, Method, Response, StatusCode, Uri, request, response};
 use http_body::Body as _;
 use proxy_core::util::supervise::Tasks;
 use std::future::poll_fn;
+use std::io::ErrorKind;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+/// How long a reset may follow a server's FIN. Many servers shut a socket down before they close
+/// it, and only the close reveals an unread request.
+const RESET_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// How far a response's head has been received.
+#[derive(Debug, Default)]
+struct HeadProgress {
+    reader: SectionReader,
+    has_begun: bool,
+}
+
+/// The reason why there is no response.
+#[derive(Debug)]
+enum NoResponse {
+    /// The connection closed before the response's first byte, with this error if any.
+    Closed(Option<ErrorKind>),
+    Failed(Failure),
+}
+
+impl From<Failure> for NoResponse {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
 
 /// Sends `request`. If the connection can be reused after the response, `check_in` gets it.
 pub(in crate::http) async fn send(
@@ -45,22 +73,37 @@ pub(in crate::http) async fn send(
         body,
     ));
 
-    let mut reader = SectionReader::default();
+    let mut progress = HeadProgress::default();
     let response = poll_fn(|context| {
         if let Some(Poll::Ready(sent)) = sending.as_mut().map(|it| it.poll_unpin(context)) {
             sending = None;
             // After a failed write, the server's early response can still be read.
             if let Err(WriteError::Body(_) | WriteError::Length(_)) = sent {
-                return Poll::Ready(Err(Failure::BadRequest));
+                return Poll::Ready(Err(Failure::BadRequest.into()));
             }
         }
-        poll_response(&connection, &mut reader, &method, interim.as_ref(), context)
+        poll_response(
+            &connection,
+            &mut progress,
+            &method,
+            interim.as_ref(),
+            context,
+        )
     });
     let Head {
         mut parts,
         framing,
         keep_alive,
-    } = response.await?;
+    } = match response.await {
+        Ok(response) => response,
+        // A server may crash on a request's head, and leave only its body unread.
+        Err(NoResponse::Closed(error)) if is_empty && method.is_safe() => {
+            // Boxed, because few requests get here.
+            return Err(Box::pin(classify_close(&connection, error)).await);
+        }
+        Err(NoResponse::Closed(_)) => return Err(Failure::Reset),
+        Err(NoResponse::Failed(failure)) => return Err(failure),
+    };
     let upload = sending.map(|sending| continue_upload(connection.clone(), sending));
     let body = match upgrade {
         Some((upgrade, bytes)) if upgrade.is_accepted_by(parts.status) => {
@@ -101,15 +144,26 @@ async fn continue_upload(connection: Connection, sending: Outgoing) {
 /// Reads the head of the final response, and forwards the interim responses before it.
 fn poll_response(
     connection: &Connection,
-    reader: &mut SectionReader,
+    progress: &mut HeadProgress,
     method: &Method,
     interim: Option<&Interim>,
     context: &mut Context<'_>,
-) -> Poll<Result<Head<response::Parts>, Failure>> {
+) -> Poll<Result<Head<response::Parts>, NoResponse>> {
     let mut state = connection.lock();
     loop {
-        let section = ready!(state.poll_head(context, reader)).map_err(classify_read_error)?;
-        let section = section.ok_or(Failure::Reset)?;
+        let section = ready!(state.poll_head(context, &mut progress.reader));
+        let has_begun = progress.has_begun || progress.reader.buffered() > 0;
+        let section = match section {
+            Ok(None) if !has_begun => return Poll::Ready(Err(NoResponse::Closed(None))),
+            Err(ReadError::Io(error)) if !has_begun && !tls::is_rejection(&error) => {
+                tracing::debug!(%error, "cannot read the HTTP/1 response");
+                return Poll::Ready(Err(NoResponse::Closed(Some(error.kind()))));
+            }
+            section => section
+                .map_err(classify_read_error)?
+                .ok_or(Failure::Reset)?,
+        };
+        progress.has_begun = true;
         let head = parse_response(&section, method, &state.limits);
         let head = head.map_err(|error| classify_read_error(error.into()))?;
         let status = head.parts.status;
@@ -119,6 +173,25 @@ fn poll_response(
         if let Some(interim) = interim {
             interim.push(Response::from_parts(head.parts, ()));
         }
+    }
+}
+
+/// Determines whether the server had read the request before it closed the connection.
+async fn classify_close(connection: &Connection, error: Option<ErrorKind>) -> Failure {
+    let is_unread = || {
+        let state = connection.lock();
+        let socket = state.stream.socket();
+        !state.is_sent || socket.is_some_and(|socket| has_unread_bytes(socket, error))
+    };
+    if is_unread() {
+        return Failure::Unread;
+    }
+    let broken = connection.lock().stream.broken();
+    tokio::time::timeout(RESET_TIMEOUT, broken).await.ok();
+    if is_unread() {
+        Failure::Unread
+    } else {
+        Failure::Reset
     }
 }
 
