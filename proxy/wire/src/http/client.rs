@@ -1,6 +1,7 @@
 //! HTTP client for a server that does not speak `maille/1`: the local application, an endpoint
 //! outside the mesh, or an Envoy or proxyless gRPC application behind mTLS.
 
+pub(super) mod listen_queue;
 pub(super) mod pool;
 pub(super) mod exchange;
 pub(super) mod tunnel;
@@ -19,6 +20,7 @@ use crate::transport::{
 use exchange::{classify_dial_error, exchange};
 use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, Method, Request, Response, Version};
+use listen_queue::ListenQueue;
 use pool::{Http1Pool, Pooled};
 use proxy_core::config::HttpLimits;
 use proxy_core::util::net::{ConnectError, Dialer};
@@ -27,6 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::Instant;
 use tokio_rustls::TlsStream;
 use tunnel::tunnel;
 
@@ -39,6 +42,9 @@ const APP_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 const PROXY_IDLE_TIMEOUT: Duration = Duration::from_secs(50);
 /// How long an HTTP/2 request that rarely has a body waits for one. Go's client waits as long.
 const BODY_START_TIMEOUT: Duration = Duration::from_millis(200);
+/// A connection that takes this long to open may be waiting for a worker: the listen queue is full,
+/// or nothing answers its TLS handshake. A handshake between continents takes less.
+const SLOW_CONNECT: Duration = Duration::from_millis(500);
 /// The number of handshakes that may continue after their requests were cancelled.
 const MAX_DETACHED_HANDSHAKES: usize = 4;
 
@@ -156,12 +162,17 @@ impl HttpClient {
             DialMode::Mtls(_) => PROXY_IDLE_TIMEOUT,
             _ => APP_IDLE_TIMEOUT,
         };
+        let server = match &dial {
+            DialMode::Plain(dialer) => dialer.first_address(),
+            _ => None,
+        };
+        let listen_queue = server.map(ListenQueue::shared).unwrap_or_default();
         Self {
             dial,
             http2,
             connect_timeout,
             limits,
-            pool: Http1Pool::new(idle_timeout, tasks.clone()),
+            pool: Http1Pool::new(idle_timeout, listen_queue, tasks.clone()),
             detached_handshakes: Arc::new(Semaphore::new(MAX_DETACHED_HANDSHAKES)),
             tasks,
         }
@@ -206,6 +217,7 @@ impl HttpClient {
             None if upgrade.is_some_and(|upgrade| !upgrade.is_optional()) => None,
             None => std::iter::from_fn(|| self.pool.take()).find(|it| self.is_current(it)),
         };
+        let is_new = idle.is_none();
         let (connection, lifetime) = match idle {
             Some(idle) => idle,
             // Boxed, because connecting takes more space than the rest of a request.
@@ -214,6 +226,11 @@ impl HttpClient {
                 Err(failure) => return Err(ExchangeError::Unsent(request, failure)),
             },
         };
+        let _waiter = (is_new && connection.may_be_queued()).then(|| {
+            let waiter = self.pool.listen_queue.join(Instant::now());
+            connection.times().follow(&waiter);
+            waiter
+        });
         let pool = self.pool.clone();
         let check_in = CheckIn {
             pool,
@@ -233,7 +250,12 @@ impl HttpClient {
         {
             return self.open_detached(permit).await;
         }
-        self.open().await
+        let mut opening = std::pin::pin!(self.open());
+        if let Ok(opened) = tokio::time::timeout(SLOW_CONNECT, &mut opening).await {
+            return opened;
+        }
+        let _waiter = self.pool.listen_queue.join(Instant::now());
+        opening.await
     }
 
     /// Continues if the request is cancelled, and then pools the connection. Otherwise requests
@@ -355,6 +377,48 @@ mod tests {
         let body = response.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(body.len(), 32 * 1024);
         assert!(client.pool.is_empty());
+    }
+
+    /// Starts a server with one worker, which serves a connection until it closes.
+    fn single_worker_server() -> std::net::SocketAddr {
+        let listener = listener();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                while let Ok(1..) = stream.read(&mut [0; 1024]).await {
+                    let response = b"HTTP/1.1 204 No Content\r\n\r\n";
+                    stream.write_all(response).await.unwrap();
+                }
+            }
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn a_burst_does_not_wait_for_idle_connections_to_expire() {
+        let server = single_worker_server();
+        // As two worker threads have. Their idle connections outlive the test.
+        let clients = [(); 2].map(|()| {
+            let tasks = supervise::tasks().0;
+            let limits = HttpLimits::default();
+            let mut client = HttpClient::new(
+                Dialer::new(vec![server]),
+                TEST_TIMEOUT,
+                limits,
+                tasks.clone(),
+            );
+            client.pool =
+                Http1Pool::new(10 * TEST_TIMEOUT, client.pool.listen_queue.clone(), tasks);
+            Arc::new(client)
+        });
+        let send = |index: usize| {
+            clients[index % 2].exchange(Box::new(Request::new(Body::empty())), || Ok(()))
+        };
+        let burst = futures_util::future::try_join_all((0..10).map(send));
+        tokio::time::timeout(TEST_TIMEOUT, burst)
+            .await
+            .unwrap()
+            .unwrap();
     }
 
     #[tokio::test]

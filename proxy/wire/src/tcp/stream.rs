@@ -66,6 +66,11 @@ impl Stream {
         self.transport.socket()
     }
 
+    /// Returns whether the stream is plain TCP.
+    pub(crate) fn is_plain(&self) -> bool {
+        matches!(self.transport, Transport::Tcp(_))
+    }
+
     /// Makes the next read fail if it would begin with forbidden bytes.
     pub fn forbid_prefix(&mut self, is_forbidden: PrefixTest) {
         let bytes = BytesMut::new();

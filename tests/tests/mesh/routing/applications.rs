@@ -2,6 +2,7 @@
 //! sidecar and a gateway as the client, and for a meshed and an unmeshed application.
 
 mod default_retry;
+mod kept_connections;
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -24,6 +24,11 @@ impl Dialer {
         }
     }
 
+    /// Returns the address that is tried first.
+    pub fn first_address(&self) -> Option<SocketAddr> {
+        self.addresses.first().copied()
+    }
+
     /// Connects from the address of the `client`. Only addresses of the same family can be used.
     pub fn preserve_source(&mut self, client: IpAddr) {
         let same_family = |address: &SocketAddr| address.is_ipv4() == client.is_ipv4();

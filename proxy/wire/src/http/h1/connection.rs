@@ -1,14 +1,16 @@
 //! The state of one HTTP/1 connection, which the bodies that are read from it share.
 
 use crate::h1_syntax::{BodyDecoder, Decoded, Framing, SectionReader, SyntaxError};
+use crate::http::client::listen_queue::RequestTimes;
 use crate::tcp::Stream;
 use bytes::{Buf, Bytes};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use proxy_core::config::HttpLimits;
 use std::future::{pending, poll_fn};
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
+use tokio::time::Instant;
 
 /// A head that arrives with more bytes than this is copied. Its values share its buffer, and an
 /// HPACK table may retain them for the lifetime of a connection.
@@ -58,6 +60,8 @@ pub(super) struct ConnectionState {
     pub(super) is_blocked: bool,
     /// The number of bytes written so far.
     pub(super) written: u64,
+    /// Used only on a connection to a server.
+    times: RequestTimes,
 }
 
 impl Connection {
@@ -73,6 +77,7 @@ impl Connection {
             is_sent: false,
             is_blocked: false,
             written: 0,
+            times: RequestTimes::new(Instant::now()),
         })))
     }
 
@@ -93,6 +98,16 @@ impl Connection {
     pub(in crate::http) fn is_usable(&self) -> bool {
         let context = &mut Context::from_waker(Waker::noop());
         self.lock().stream.is_quiet(context)
+    }
+
+    /// Returns whether the server may not have accepted the connection yet. After a TLS handshake,
+    /// it has.
+    pub(in crate::http) fn may_be_queued(&self) -> bool {
+        self.lock().stream.is_plain()
+    }
+
+    pub(in crate::http) fn times(&self) -> MappedMutexGuard<'_, RequestTimes> {
+        MutexGuard::map(self.lock(), |state| &mut state.times)
     }
 
     /// Waits until the server closes an idle connection, or sends bytes without a request.
