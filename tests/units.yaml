@@ -84,6 +84,11 @@
         - MAILLE_MESHES: 1250..1500
         - MAILLE_MESHES: 1500..1750
         - MAILLE_MESHES: 1750..2000
+    # In CI, core/libraries runs a sample.
+    - name: balancer
+      tier: full
+      setup: [cargo unit -p maille-proxy-data-path --no-run]
+      command: INCIDENTS=0..500 cargo unit -p maille-proxy-data-path no_generated_incident
     - name: life-cycles
       tier: full
       tests: [mesh::policies::lifecycle::full_tier::policies_hold_in_random_life_cycles]
