@@ -127,7 +127,7 @@ spec:
                     type: integer
                 type: object
               retries:
-                description: "The retry policy. Without one, Maille's own proxy retries GET, HEAD, OPTIONS and TRACE requests once if the connection or stream fails before a response arrives. Default: off."
+                description: "The retry policy. Without one, Maille's own proxy retries GET, HEAD, OPTIONS and TRACE requests once if the application evidently had not read them, or its host is silent. Default: off."
                 properties:
                   attempts:
                     description: The maximum number of retries after the first attempt. 0 disables retries.

@@ -14,7 +14,6 @@ use maille_tests::replica::ReplicaFault::{self, Hangs, Responds};
 use maille_tests::replica::{Replica, ReplicaCapacity};
 use maille_tests::sidecar::{Sidecar, SidecarSpec};
 use maille_tests::{ports, wait};
-use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
