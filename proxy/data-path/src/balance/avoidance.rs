@@ -55,10 +55,15 @@ impl Avoidance {
     }
 
     pub(super) fn on_fault(&mut self, fault: Fault, now: Instant) {
-        let probes = match *self {
+        let probes = match self {
             Self::Trusted => 0,
-            Self::Recovering { probes, .. } => probes,
-            Self::Avoided { .. } => return,
+            Self::Recovering { probes, .. } => *probes,
+            // The outcome of a request is better evidence than the wait for it.
+            Self::Avoided { .. } if fault == Fault::Hangs => return,
+            Self::Avoided { fault: known, .. } => {
+                *known = fault;
+                return;
+            }
         };
         *self = Self::Avoided {
             fault,

@@ -11,6 +11,8 @@ const INITIAL: f64 = 8.0;
 const MAX: f64 = 64.0;
 /// The credit for any failure of the endpoint itself, so that it can be avoided again.
 const REFILL: f64 = 1.0 / 32.0;
+/// The same for a good response.
+const RESTORED: f64 = 1.0 / 256.0;
 
 /// Each argument `failures` is the running count of the cluster's failures.
 #[derive(Debug, Default)]
@@ -34,7 +36,7 @@ impl Credit {
 
     /// Charges the skipped turns when the endpoint gets a request, and returns their number.
     pub(super) fn settle(&mut self, failures: u64) -> u64 {
-        self.savings -= self.charges(failures);
+        self.savings = (self.savings - self.charges(failures)).max(-INITIAL);
         self.failures = failures;
         std::mem::take(&mut self.skipped)
     }
@@ -42,6 +44,13 @@ impl Credit {
     /// Repays the turns that were skipped before a request that has failed.
     pub(super) fn repay(&mut self, turns: u64) {
         self.savings = MAX.min(self.savings + turns as f64 + REFILL);
+    }
+
+    /// Restores spent credit, so that an old incident does not prevent avoidance in the next.
+    pub(super) fn on_good_response(&mut self) {
+        if self.savings < 0.0 {
+            self.savings += RESTORED;
+        }
     }
 
     fn charges(&self, failures: u64) -> f64 {

@@ -142,8 +142,10 @@ impl<T> EndpointState<T> {
         let before = discriminant(&history.avoidance);
         let result = change(&mut history, &mut cluster);
         if discriminant(&history.avoidance) != before {
-            let endpoint = self.endpoint.address;
-            tracing::debug!(%endpoint, state = ?history.avoidance, "the endpoint changed state");
+            let Endpoint {
+                address, workload, ..
+            } = &self.endpoint;
+            tracing::debug!(%address, %workload, state = ?history.avoidance, "the endpoint changed state");
         }
         result
     }

@@ -20,8 +20,8 @@ const DELAYED: Threshold = Threshold {
     factor: 1.5,
     margin: 0.02,
 };
-/// The weight of a response in the share of those that are delayed.
-const DELAYED_WEIGHT: f64 = 1.0 / 16.0;
+/// The weight of a response in the recent averages.
+const RECENT_WEIGHT: f64 = 1.0 / 16.0;
 
 /// A multiple of the usual latency, plus a margin in seconds.
 struct Threshold {
@@ -43,6 +43,7 @@ pub(super) struct ClusterHistory {
 pub(super) struct EndpointHistory {
     pub(super) avoidance: Avoidance,
     pub(super) peak: PeakEwma,
+    pub(super) standing: Standing,
     credit: Credit,
     usual: UsualLatency,
     failures_in_a_row: u32,
@@ -51,6 +52,17 @@ pub(super) struct EndpointHistory {
     /// The number of open requests since the last response, and the start of the first. Older ones,
     /// such as long polls, are no sign of a hang.
     unanswered: Option<(u32, Instant)>,
+}
+
+/// The figures by which two endpoints are compared.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Standing {
+    /// All requests that await a response.
+    waiting: u32,
+    /// The recent mean latency, in seconds.
+    latency: f64,
+    /// Whether the last response was [`Verdict::Rejected`](super::Verdict::Rejected).
+    pub(super) is_rejecting: bool,
 }
 
 /// The part of the history that belongs to one request.
@@ -86,6 +98,17 @@ impl EndpointHistory {
         self.avoidance.fault().is_none() && cluster.delayed_share < 0.5
     }
 
+    /// Returns whether `other` lacks this endpoint's fault. Long polls look like a hang, and a slow
+    /// dependency makes every endpoint slower than it was.
+    pub(super) fn is_worse_than(&self, other: Standing) -> bool {
+        match self.avoidance.fault() {
+            Some(Fault::Fails) => true,
+            Some(Fault::Hangs) => self.standing.waiting > other.waiting,
+            Some(Fault::Slow) => self.standing.latency > DELAYED.factor * other.latency,
+            None => false,
+        }
+    }
+
     pub(super) fn on_skip(&mut self, cluster: &mut ClusterHistory, now: Instant) {
         cluster.skipped_at = Some(now);
         self.credit.on_skip();
@@ -102,14 +125,15 @@ impl EndpointHistory {
     }
 
     pub(super) fn resume_waiting(&mut self, mut trial: Trial, now: Instant) -> Trial {
+        self.standing.waiting += 1;
         self.unanswered.get_or_insert((0, now)).0 += 1;
         trial.started = now;
         trial.responses = self.responses;
         trial
     }
 
-    /// Stops counting a request as unanswered, unless a response has ended the count meanwhile.
     pub(super) fn stop_waiting(&mut self, trial: Trial) {
+        self.standing.waiting -= 1;
         if trial.responses == self.responses
             && let Some((count, since)) = self.unanswered
         {
@@ -138,11 +162,14 @@ impl EndpointHistory {
         } else {
             self.late_in_a_row = 0;
             self.avoidance.on_good_response(trial.started);
+            self.credit.on_good_response();
         }
 
         self.usual.add(seconds, cluster.skipped_at, now);
         cluster.usual.add(seconds, cluster.skipped_at, now);
         self.peak.add(seconds, now);
+        let weight = RECENT_WEIGHT.max(1.0 / self.responses as f64);
+        self.standing.latency += weight * (seconds - self.standing.latency);
     }
 
     pub(super) fn on_failure(&mut self, trial: Trial, cluster: &mut ClusterHistory, now: Instant) {
@@ -194,6 +221,6 @@ impl EndpointHistory {
 
 impl ClusterHistory {
     fn count_delay(&mut self, is_delayed: bool) {
-        self.delayed_share += DELAYED_WEIGHT * (f64::from(is_delayed) - self.delayed_share);
+        self.delayed_share += RECENT_WEIGHT * (f64::from(is_delayed) - self.delayed_share);
     }
 }

@@ -10,8 +10,9 @@ use tokio::time::Instant;
 /// The meaning of an attempt for its endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// The application has handled the request, even if it has rejected it.
     Success,
+    /// The application works, and has rejected the request, as with a 404.
+    Rejected,
     /// The endpoint is broken or overloaded.
     Failure,
     /// The outcome does not depend on the endpoint, as with a policy's denial.
@@ -83,30 +84,33 @@ impl<T> EndpointLease<T> {
     /// Records a response's head or the lack of one. A success can be followed by a failed body.
     pub(crate) fn record(&self, verdict: Verdict, now: Instant) {
         let mut phase = self.phase.lock();
-        *phase = self.state.update(|history, all| match (*phase, verdict) {
-            (Phase::Done, _) => Phase::Done,
-            (Phase::AwaitsEndpoint(trial), Verdict::Success) => {
-                history.on_latency(trial, all, now);
-                Phase::Responding(history.on_response(trial))
+        *phase = self.state.update(|history, all| {
+            if let Phase::AwaitsEndpoint(trial) = *phase {
+                history.stop_waiting(trial);
             }
-            // A response before the end of the request has no latency.
-            (Phase::AwaitsClient(trial), Verdict::Success) => {
-                history.avoidance.on_good_response(trial.started);
-                Phase::Responding(history.on_response(trial))
-            }
-            (
-                Phase::AwaitsEndpoint(trial)
-                | Phase::AwaitsClient(trial)
-                | Phase::Responding(trial),
-                _,
-            ) => {
-                if let Phase::AwaitsEndpoint(_) = *phase {
-                    history.stop_waiting(trial);
-                }
-                if verdict == Verdict::Failure {
+            match (*phase, verdict) {
+                (Phase::Done, _) | (_, Verdict::NoEvidence) => Phase::Done,
+                (
+                    Phase::AwaitsEndpoint(trial)
+                    | Phase::AwaitsClient(trial)
+                    | Phase::Responding(trial),
+                    Verdict::Failure,
+                ) => {
                     history.on_failure(trial, all, now);
+                    Phase::Done
                 }
-                Phase::Done
+                (Phase::AwaitsEndpoint(trial), _) => {
+                    let trial = history.on_response(trial);
+                    history.on_latency(trial, all, now);
+                    history.standing.is_rejecting = verdict == Verdict::Rejected;
+                    Phase::Responding(trial)
+                }
+                // A response before the end of the request has no latency.
+                (Phase::AwaitsClient(trial), _) => {
+                    history.avoidance.on_good_response(trial.started);
+                    Phase::Responding(history.on_response(trial))
+                }
+                (Phase::Responding(_), _) => Phase::Done,
             }
         });
     }

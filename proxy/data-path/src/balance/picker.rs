@@ -35,22 +35,22 @@ impl<T> Picker<'_, T> {
             let first = *nearest.get_or_insert(owner);
             let turn = self.endpoints[owner].update(|history, all| history.on_turn(all, self.now));
             let picked = match turn {
-                Turn::Take => self.better_of_two(owner, tier, rng),
-                Turn::Probe => owner,
+                Turn::Take if owner == first => return Some(self.better_of_two(owner, tier, rng)),
+                Turn::Probe if owner == first => return Some(owner),
+                Turn::Take | Turn::Probe if self.is_worse(first, owner) => owner,
+                Turn::Take | Turn::Probe => break,
+                // A random taker stands for all, so turns return as more of them fail.
                 Turn::Skip => match tier.find_random(|index| self.takes_turns(index), rng) {
-                    // A random taker stands for all, so turns return as more of them fail.
-                    Some(taker) if self.endpoints[taker].read(EndpointHistory::can_take_more) => {
+                    Some(taker) if self.can_take_more(taker) && self.is_worse(first, taker) => {
                         let share = |index| f64::from(self.takes_turns(index)) * self.share(index);
                         let next = tier.next_turn(share, rng).unwrap_or(taker);
                         self.better_of_two(next, tier, rng)
                     }
-                    Some(_) => first,
+                    Some(_) => break,
                     None => continue,
                 },
             };
-            if picked != first && self.is_avoided(first) {
-                self.endpoints[first].update(|history, all| history.on_skip(all, self.now));
-            }
+            self.endpoints[first].update(|history, all| history.on_skip(all, self.now));
             return Some(picked);
         }
         nearest
@@ -75,8 +75,13 @@ impl<T> Picker<'_, T> {
             && !self.endpoints[index].read(|history, all| history.loses_turns(all, self.now))
     }
 
-    fn is_avoided(&self, index: usize) -> bool {
-        self.endpoints[index].read(|history, _| history.avoidance.fault().is_some())
+    fn can_take_more(&self, index: usize) -> bool {
+        self.endpoints[index].read(EndpointHistory::can_take_more)
+    }
+
+    fn is_worse(&self, index: usize, other: usize) -> bool {
+        let standing = self.endpoints[other].read(|history, _| history.standing);
+        self.endpoints[index].read(|history, _| history.is_worse_than(standing))
     }
 
     /// Returns a random rival if it costs less (Mitzenmacher, "The Power of Two Choices").
@@ -84,7 +89,12 @@ impl<T> Picker<'_, T> {
         let (Balancing::LeastRequest | Balancing::PeakEwma) = self.cluster.balancing else {
             return first;
         };
-        let is_rival = |index| index != first && (self.usable)(index) && !self.is_avoided(index);
+        // Quick rejections make an endpoint look idle and fast.
+        let may_win = |history: &EndpointHistory, _: &_| {
+            history.avoidance.fault().is_none() && !history.standing.is_rejecting
+        };
+        let is_rival =
+            |index| index != first && (self.usable)(index) && self.endpoints[index].read(may_win);
         let Some(rival) = tier.find_random(is_rival, rng) else {
             return first;
         };

@@ -279,6 +279,42 @@ fn traffic_leaves_a_tier_without_a_working_endpoint_but_not_its_mesh() {
 }
 
 #[test]
+fn traffic_stays_in_its_tier_if_the_next_is_as_slow() {
+    let far = Endpoint {
+        priority: 1,
+        ..endpoint(2)
+    };
+    let balancer = balancer(Balancing::RoundRobin, endpoints(vec![endpoint(1), far]));
+    let mut now = Instant::now();
+    let mut far_picks = 0;
+    for number in 0..400 {
+        let lease = pick(&balancer, now, 0, &[]);
+        now += if number < 200 { SECOND / 100 } else { SECOND };
+        lease.record(Verdict::Success, now);
+        far_picks += u32::from(lease.state.endpoint.priority == 1);
+    }
+    assert!((1..=5).contains(&far_picks), "{far_picks}");
+}
+
+#[test]
+fn quick_rejections_win_no_comparison() {
+    for balancing in [Balancing::PeakEwma, Balancing::LeastRequest] {
+        let balancer = balancer(balancing, n_endpoints(2));
+        let now = Instant::now();
+        let mut busy = Vec::new();
+        for _ in 0..100 {
+            let lease = pick(&balancer, now, 0, &[]);
+            if lease.state.endpoint.address.port() == 1 {
+                lease.record(Verdict::Rejected, now);
+            } else {
+                busy.push(lease);
+            }
+        }
+        assert!(busy.len() >= 49, "{}", busy.len());
+    }
+}
+
+#[test]
 fn connect_time_does_not_count_as_latency() {
     let balancer = balancer(Balancing::PeakEwma, n_endpoints(1));
     let now = Instant::now();

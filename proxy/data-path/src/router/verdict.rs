@@ -22,6 +22,7 @@ pub(super) fn of_head<B>(response: &Response<B>) -> Verdict {
         None if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
             Verdict::Failure
         }
+        None if status.is_client_error() => Verdict::Rejected,
         None => of_grpc_status(grpc_status(response.headers())),
     }
 }
@@ -29,7 +30,8 @@ pub(super) fn of_head<B>(response: &Response<B>) -> Verdict {
 pub(super) fn of_grpc_status(status: Option<u32>) -> Verdict {
     match status {
         Some(code) if code == RESOURCE_EXHAUSTED || is_grpc_server_error(code) => Verdict::Failure,
-        _ => Verdict::Success,
+        None | Some(0) => Verdict::Success,
+        Some(_) => Verdict::Rejected,
     }
 }
 
@@ -67,8 +69,8 @@ mod tests {
             (200, "8", "", Verdict::Failure),
             (200, "14", "", Verdict::Failure),
             (503, "0", "overloaded", Verdict::Failure),
-            (404, "0", "", Verdict::Success),
-            (200, "5", "", Verdict::Success),
+            (404, "0", "", Verdict::Rejected),
+            (200, "5", "", Verdict::Rejected),
             (429, "0", "rate_limited", Verdict::NoEvidence),
             (200, "8", "rate_limited", Verdict::NoEvidence),
             (503, "0", "auth_unavailable", Verdict::NoEvidence),

@@ -32,6 +32,7 @@ fn with_fault(kind: FaultKind) -> Incident {
             timeout: 60.0,
             is_exponential: false,
             long: (0.0, 1.0),
+            long_from: 0.0,
             streams: 0.0,
             client_errors: 0.0,
             server_errors: 0.0,
@@ -198,6 +199,34 @@ fn a_queue_does_not_become_usual_in_a_long_incident() {
     incident.traffic.load = 0.85;
     incident.traffic.requests = 8_000;
     check_failures(&incident, 1.0);
+}
+
+#[test]
+fn long_polls_are_no_hang() {
+    let mut incident = with_fault(Lies);
+    incident.faults.clear();
+    incident.replicas = 3;
+    incident.capacity.workers = 160;
+    incident.traffic.load = 0.7;
+    incident.traffic.long = (0.9, 240.0);
+    incident.traffic.long_from = 0.1;
+    incident.traffic.timeout = 1_000.0;
+    check_failures(&incident, 1.0);
+    check_share(&incident, &RoundRobin, 0.1..0.25, 0.9..=1.1);
+}
+
+#[test]
+fn an_earlier_pause_does_not_prevent_avoidance() {
+    let mut incident = with_fault(Fails(1.0));
+    incident.replicas = 3;
+    incident.traffic.requests = 6_000;
+    incident.traffic.server_errors = 0.05;
+    incident.traffic.timeout = 1_000.0;
+    incident.faults[0].period = 0.5..1.0;
+    let mut pause = with_fault(Delays(600.0)).faults;
+    pause[0].period = 0.1..0.25;
+    incident.faults.extend(pause);
+    check_share(&incident, &RoundRobin, 0.5..1.0, 0.0..=0.1);
 }
 
 #[test]

@@ -43,6 +43,8 @@ pub(super) struct Traffic {
     pub(super) is_exponential: bool,
     /// The share of long requests, and their mean duration.
     pub(super) long: (f64, f64),
+    /// The progress before which there are none.
+    pub(super) long_from: f64,
     /// The share of responses that stay open and idle.
     pub(super) streams: f64,
     /// The share of requests that any replica answers at once with a 4xx.
@@ -94,9 +96,7 @@ impl Incident {
             capacity,
             distance: one_of(rng, &[1.0, 1.0, 1.0, 1.0, 1.0, 3.0]),
             traffic: Traffic::generate(replicas * capacity.workers, unit, rng),
-            faults: (0..one_of(rng, &[0, 1, 1, 1, 2]))
-                .map(|_| Fault::generate(replicas, rng))
-                .collect(),
+            faults: Fault::generate_all(replicas, rng),
         }
     }
 
@@ -152,6 +152,7 @@ impl Traffic {
                 (0.02, 100.0),
                 (0.1, 20.0),
                 (0.3, 30.0),
+                (0.9, 200.0),
             ],
         );
         Self {
@@ -162,6 +163,7 @@ impl Traffic {
                 .max(long.1 * one_of(rng, &[3.0, 10.0, 30.0, 100.0])),
             is_exponential: rng.random(),
             long,
+            long_from: one_of(rng, &[0.0, 0.0, 0.2]),
             streams: one_of(rng, &[0.0, 0.0, 0.0, 0.1, 1.0]),
             client_errors: one_of(rng, &[0.0, 0.0, 0.05, 0.4]),
             server_errors: one_of(rng, &[0.0, 0.0, 0.0, 0.002, 0.05]),
@@ -171,6 +173,17 @@ impl Traffic {
 }
 
 impl Fault {
+    /// Wrong answers come alone. No client can tell them from right ones, so any balancer that
+    /// avoids another replica must give them more requests.
+    fn generate_all(replicas: usize, rng: &mut SmallRng) -> Vec<Self> {
+        let count = one_of(rng, &[0, 1, 1, 1, 2]);
+        let faults = Vec::from_iter((0..count).map(|_| Self::generate(replicas, rng)));
+        match faults.iter().find(|fault| fault.kind == FaultKind::Lies) {
+            Some(lies) => vec![lies.clone()],
+            None => faults,
+        }
+    }
+
     fn generate(replicas: usize, rng: &mut SmallRng) -> Self {
         let kinds = [
             FaultKind::Fails(1.0),

@@ -27,6 +27,7 @@ pub(super) struct Outcome {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Answer {
     Good,
+    Rejected,
     Wrong,
     Error,
     Reset,
@@ -159,7 +160,7 @@ impl Run<'_> {
     ) {
         let traffic = self.incident.traffic;
         let [size, spread, stream, error, luck]: [f64; 5] = rng.random();
-        let mean = if size < traffic.long.0 {
+        let mean = if size < traffic.long.0 && progress >= traffic.long_from {
             traffic.long.1
         } else {
             1.0
@@ -186,7 +187,7 @@ impl Run<'_> {
             Some(FaultKind::Resets(share)) if luck < share => Some(Answer::Reset),
             Some(FaultKind::RefusesConnections) => Some(Answer::Refused),
             Some(FaultKind::Lies) => Some(Answer::Wrong),
-            _ if error < traffic.client_errors => Some(Answer::Good),
+            _ if error < traffic.client_errors => Some(Answer::Rejected),
             _ => None,
         };
         match fault {
@@ -248,7 +249,7 @@ impl Run<'_> {
         if !std::mem::take(&mut request.is_pending) {
             return;
         }
-        let is_good = answer == Some(Answer::Good);
+        let is_good = matches!(answer, Some(Answer::Good | Answer::Rejected));
         self.outcome.failures += usize::from(!is_good);
         self.outcome.latencies.push(if is_good {
             self.now - request.started
@@ -262,6 +263,7 @@ impl Run<'_> {
         match answer {
             None => lease.record_cancelled(now),
             Some(Answer::Error | Answer::Refused) => lease.record(Verdict::Failure, now),
+            Some(Answer::Rejected) => lease.record(Verdict::Rejected, now),
             Some(Answer::Good | Answer::Wrong | Answer::Reset) => {
                 lease.record(Verdict::Success, now);
             }
