@@ -16,7 +16,7 @@ use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 
 /// The size of a read from a TLS connection: one record.
 const TLS_READ: usize = 16 * 1024;
@@ -264,6 +264,13 @@ impl Stream {
             Some(tunnel) => tunnel.poll_reset(context),
             None => Poll::Pending,
         }
+    }
+
+    /// Returns whether the peer's FIN or a reset has arrived, even behind unread bytes.
+    pub(super) fn is_read_closed(&self) -> bool {
+        let socket = self.transport.socket();
+        let ready = socket.and_then(|it| it.ready(Interest::READABLE).now_or_never());
+        matches!(ready, Some(Ok(ready)) if ready.is_read_closed())
     }
 
     /// Returns whether the socket has broken, and leaves its error for the next read. After a
