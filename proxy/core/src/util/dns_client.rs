@@ -12,6 +12,7 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use rand::RngExt;
 use rustix::net::netdevice::name_to_index;
+use std::future::ready;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::ops::RangeInclusive;
@@ -32,6 +33,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same for a forwarded UDP query, whose client decides when to give up. This is the longest
 /// `timeout` of resolv.conf(5). Over TCP, waiting queries hold up their connection.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a failure is held back for another resolver's answer. The C library would take it for
+/// a timeout after 5 s, and then abandon its search list.
+const FAILURE_DELAY: Duration = Duration::from_secs(4);
 /// The largest possible UDP response.
 const MAX_UDP_SIZE: usize = 65_535;
 /// The C library's limit on name servers.
@@ -131,7 +135,7 @@ impl DnsUpstreams {
         min_attempts: usize,
         limit: Duration,
     ) -> Option<Vec<u8>> {
-        let deadline = Instant::now() + limit;
+        let start = Instant::now();
         let resolvers = self.current();
         let attempts = resolvers.len().max(min_attempts);
         let mut pending = FuturesUnordered::new();
@@ -150,8 +154,13 @@ impl DnsUpstreams {
                 Ok(None) | Err(_) => {}
             }
         }
-        let late = timeout_at(deadline, first_answer(&mut pending, &mut failure)).await;
-        late.ok().flatten().or(failure)
+        let waiting = first_answer(&mut pending, &mut failure);
+        let answer = timeout_at(start + FAILURE_DELAY, waiting).await;
+        if let Some(response) = answer.ok().flatten().or(failure) {
+            return Some(response);
+        }
+        let mut responses = pending.filter_map(|response| ready(response.ok()));
+        timeout_at(start + limit, responses.next()).await.ok()?
     }
 }
 
@@ -387,6 +396,15 @@ mod tests {
         let limit = Duration::from_secs(30);
         let (response, ()) = timeout(limit, both).await.expect("all queries");
         assert!(response.is_some());
+    }
+
+    #[tokio::test]
+    async fn failure_does_not_wait_for_a_silent_server() {
+        let silent = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
+        let address = silent.local_addr().expect("an address");
+        let resolvers = DnsUpstreams::from_addresses(vec![server_with_rcode(2).await, address]);
+        let response = timeout(FORWARD_TIMEOUT / 2, resolvers.forward(QUERY, true)).await;
+        assert_eq!(response.expect("no timeout").expect("a response")[3], 2);
     }
 
     #[tokio::test]

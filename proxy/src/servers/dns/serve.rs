@@ -235,12 +235,11 @@ impl DnsServer {
 
     async fn forward(&self, query: &DnsQuery, packet: &[u8], udp: bool) -> Answer {
         let forwarding = self.resolvers.forward(packet, udp);
-        let Some(response) = self.forwarded.run(forwarding).await else {
-            return (QueryOutcome::Dropped, None);
-        };
-        match response {
-            Some(response) => (QueryOutcome::Forwarded, Some(response)),
-            None => answer(query, DnsLookup::Unavailable, udp),
+        match self.forwarded.run(forwarding).await {
+            Some(Some(response)) => (QueryOutcome::Forwarded, Some(response)),
+            // A client repeats an evicted query. Over TCP, dropping it closes the connection.
+            None if udp => (QueryOutcome::Dropped, None),
+            Some(None) | None => answer(query, DnsLookup::Unavailable, udp),
         }
     }
 
