@@ -18,6 +18,7 @@ use h2::RecvStream;
 use h2::client::SendRequest;
 use parking_lot::Mutex;
 use proxy_core::config::HttpLimits;
+use proxy_core::util::memory;
 use proxy_core::util::supervise::Tasks;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -127,7 +128,12 @@ impl Connection {
         let (io, flusher) = batch_writes(io, InputMeter::of_server());
         let windows = match server {
             ServerKind::Proxy => WindowTuner::for_sidecar(inboxes.clone()),
-            ServerKind::Other => WindowTuner::for_foreign(inboxes.clone(), &MESH_BUDGET, path),
+            ServerKind::Other => WindowTuner::for_foreign(
+                inboxes.clone(),
+                &MESH_BUDGET,
+                memory::stream_window(),
+                path,
+            ),
         };
         let mut builder = h2::client::Builder::new();
         match server {

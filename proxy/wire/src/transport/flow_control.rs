@@ -91,9 +91,9 @@ impl WindowTuner {
     pub(super) fn for_foreign(
         inboxes: Arc<Inboxes>,
         budget: &'static WindowBudget,
+        window: usize,
         path: Option<TcpPath>,
     ) -> Self {
-        let window = memory::stream_window();
         let credit = Credit::Foreign {
             credit: Arc::new(Mutex::new(ForeignCredit::new(budget, window))),
             is_local: path.is_some_and(TcpPath::is_local),
@@ -163,10 +163,10 @@ impl WindowTuner {
     fn check(&mut self, connection: &mut impl WindowControl, context: &mut Context<'_>) {
         let received = std::mem::take(&mut self.received);
         let window = &mut self.stream_window;
-        let backlog = self.inboxes.sweep(match self.credit {
+        let backlog = self.inboxes.sweep(match &self.credit {
             Credit::Sidecar(_) => window.target() as usize,
             // Streams can fill the connection long before any of them fills a raised window.
-            Credit::Foreign { .. } => memory::stream_window(),
+            Credit::Foreign { credit, .. } => credit.lock().fixed_window(),
         });
         self.check_after = CHECK_AFTER + backlog.streams * CHECK_AFTER_PER_STREAM;
         let round_trip = window.round_trip();

@@ -24,6 +24,7 @@ use h2::server::SendResponse;
 use http::Request;
 use proxy_core::config::HttpLimits;
 use proxy_core::util::drain::DrainGuard;
+use proxy_core::util::memory;
 use repaired_io::RepairedIo;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -103,9 +104,12 @@ fn window_tuner(client: ClientKind, path: Option<TcpPath>, inboxes: Arc<Inboxes>
     match client {
         ClientKind::Proxy => WindowTuner::for_sidecar(inboxes),
         ClientKind::Workload | ClientKind::Unknown => {
-            WindowTuner::for_foreign(inboxes, &MESH_BUDGET, path)
+            WindowTuner::for_foreign(inboxes, &MESH_BUDGET, memory::stream_window(), path)
         }
-        ClientKind::Edge => WindowTuner::for_foreign(inboxes, &EDGE_BUDGET, path),
+        // These are not trusted, and may open many streams before any of them stalls.
+        ClientKind::Edge => {
+            WindowTuner::for_foreign(inboxes, &EDGE_BUDGET, memory::MIN_STREAM_WINDOW, path)
+        }
     }
 }
 

@@ -58,6 +58,11 @@ impl Reservation {
         }
     }
 
+    /// Returns whether more than half of the budget is lent.
+    pub(super) fn is_budget_short(&self) -> bool {
+        self.budget.lent.load(Relaxed) > self.budget.size / 2
+    }
+
     pub(super) fn set(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
         self.budget

@@ -37,7 +37,7 @@ pub(in crate::transport) struct ForeignCredit {
     fixed: usize,
     /// The stream window beyond `fixed`. Only [`Self::raise`] changes it.
     extra: usize,
-    /// Never shrinks, because the peer may use its credit until the connection closes.
+    /// Shrinks only with the streams of a retired connection. Until then, a new one gets credit.
     reservation: Reservation,
     /// The streams that this proxy has opened, of which some may still await their response.
     opened: usize,
@@ -57,6 +57,10 @@ impl ForeignCredit {
         }
     }
 
+    pub(super) fn fixed_window(&self) -> usize {
+        self.fixed
+    }
+
     pub(super) fn stream_window(&self) -> u32 {
         (self.fixed + self.extra) as u32
     }
@@ -70,9 +74,9 @@ impl ForeignCredit {
         self.phase == Phase::Retired
     }
 
-    /// Returns whether only new input can change the phase.
+    /// Returns whether only new input can change the phase or the reservation.
     pub(super) fn is_at_rest(&self) -> bool {
-        self.phase != Phase::Raised
+        self.reservation.bytes() == 0
     }
 
     /// Counts a stream that this proxy opens. Returns false if it must use another connection.
@@ -97,10 +101,15 @@ impl ForeignCredit {
         if self.phase == Phase::Raised {
             let may_block = !self.try_reserve(self.streams) && has_stalled;
             let is_unused = demand * MAX_SURPLUS < self.fixed + self.extra;
-            if may_block || is_unused {
+            let is_in_the_way = self.streams == 0 && self.reservation.is_budget_short();
+            if may_block || is_unused || is_in_the_way {
                 tracing::debug!(may_block, "retiring a connection with a raised window");
                 self.phase = Phase::Retired;
             }
+        }
+        if self.phase == Phase::Retired {
+            let needed = self.streams * self.extra;
+            self.reservation.set(needed.min(self.reservation.bytes()));
         }
         // A sender may use a larger window just before it acknowledges it. `h2` would reset a
         // stream that has filled the old one.
@@ -204,6 +213,21 @@ mod tests {
                 prop_assert!(credit.opened * credit.extra <= credit.reservation.bytes());
                 let reserved: usize = all.iter().map(|credit| credit.reservation.bytes()).sum();
                 prop_assert!(reserved <= BUDGET * 3 / 4);
+            }
+        }
+    }
+
+    #[test]
+    fn finished_transfers_leave_the_budget_to_the_next() {
+        static SHARED: WindowBudget = WindowBudget::new(BUDGET);
+        let mut finished = Vec::new();
+        for _ in 0..20 {
+            let mut credit = ForeignCredit::new(&SHARED, FIXED);
+            credit.update(BUDGET, true, &backlog(1, 0, BUDGET));
+            assert!(credit.stream_window() as usize >= MAX_STREAM_WINDOW / 2);
+            finished.push(credit);
+            for credit in &mut finished {
+                credit.update(BUDGET, true, &backlog(0, 0, 0));
             }
         }
     }
