@@ -1,6 +1,6 @@
-//! Locality-aware load balancing: the local region, then the rest, spilling over as endpoints become
-//! unusable. Priorities from the control plane, which prefer a zone or a node, take precedence, and
-//! the failover ranks of peered meshes take precedence over both.
+//! Locality-aware load balancing: the local region, then the rest, spilling over as endpoints
+//! become unusable. Priorities from the control plane, which prefer a zone or a node, take
+//! precedence, and the failover ranks of peered meshes take precedence over both.
 
 use super::rotation::Rotation;
 use parking_lot::Mutex;
