@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use maille_tests::gateway::{GATEWAY, gateway_spec, listener, parent};
-use maille_tests::mesh::{Mesh, NAMESPACE, object};
+use maille_tests::mesh::{Mesh, NAMESPACE, object, service};
 use maille_tests::sidecar::{Sidecar, SidecarSpec};
 use maille_tests::{opaque, ports, wait};
 use serde_json::{Value, json};
@@ -29,6 +29,9 @@ async fn a_replica_that_closes_at_once_gets_only_its_share() -> anyhow::Result<(
         let edge = ports::free();
         addresses.push(edge);
         addresses.extend(mesh.add_services(name, &[(name, "pool")]).await?);
+        let mut service = service(name, "pool", name);
+        service["spec"]["ports"][0]["targetPort"] = json!("main");
+        objects.push(service.to_string());
         listeners.push(listener(name, protocol, edge.port()));
         let mut parent = parent();
         parent["sectionName"] = json!(name);

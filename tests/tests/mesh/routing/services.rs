@@ -206,15 +206,13 @@ async fn an_application_that_fails_its_health_check_gets_no_requests() -> anyhow
     start_checked_server(&mut mesh, "quick", &http(2)).await?;
     start_checked_server(&mut mesh, "patient", &http(20)).await?;
     let listen = mesh.add_service("checked", "checked").await?;
-    mesh.apply(&policy(
-        "checked",
-        &json!({"balancer": {"type": "roundRobin"}}),
-    ))
-    .await?;
+    // The other algorithms would avoid the failing server whatever its health is.
+    let balancer = json!({"balancer": {"type": "ringHash", "hashHeader": "x-user"}});
+    mesh.apply(&policy("checked", &balancer)).await?;
     let observed = async || {
         let mut servers = std::collections::BTreeSet::new();
-        for _ in 0..20 {
-            let response = send_line(listen, "GET /").await?;
+        for user in 0..20 {
+            let response = send_line(listen, &format!("GET / x-user={user}")).await?;
             servers.insert(match response.status {
                 200 => response.echoed()?.field("server"),
                 other => other.to_string(),
