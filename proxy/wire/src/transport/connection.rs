@@ -3,7 +3,7 @@
 use super::batch::batch_writes;
 use super::bulk::{BulkState, BulkTransfers, StreamMeter};
 use super::driver::Driver;
-use super::flow_control::{ForeignCredit, Inboxes, InputMeter, MESH_BUDGET, WindowTuner};
+use super::flow_control::{ForeignCredit, Inboxes, InputMeter, WindowTuner};
 use super::keepalive::{ClientPings, PingWatch};
 use super::liveness::{Activity, Silence};
 use super::peer::{Peer, TcpPath};
@@ -18,7 +18,6 @@ use h2::RecvStream;
 use h2::client::SendRequest;
 use parking_lot::Mutex;
 use proxy_core::config::HttpLimits;
-use proxy_core::util::memory;
 use proxy_core::util::supervise::Tasks;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -128,12 +127,7 @@ impl Connection {
         let (io, flusher) = batch_writes(io, InputMeter::of_server());
         let windows = match server {
             ServerKind::Proxy => WindowTuner::for_sidecar(inboxes.clone()),
-            ServerKind::Other => WindowTuner::for_foreign(
-                inboxes.clone(),
-                &MESH_BUDGET,
-                memory::stream_window(),
-                path,
-            ),
+            ServerKind::Other => WindowTuner::for_foreign_server(inboxes.clone(), path),
         };
         let mut builder = h2::client::Builder::new();
         match server {

@@ -44,6 +44,9 @@ const CHECK_MARGIN: usize = 256 * 1024;
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Twice Linux's largest default send buffer, so that TCP limits a transfer first.
 const MAX_STREAM_WINDOW: usize = 8 * 1024 * 1024;
+/// The connection window for a server that is not Maille, as in Go's client. It must never run out:
+/// Node then resets a stream whose last, empty frame has to wait.
+const FOREIGN_SERVER_WINDOW: u32 = 1 << 30;
 /// RFC 9113 §6.9.1.
 const MAX_WINDOW: usize = (1 << 31) - 1;
 
@@ -73,6 +76,7 @@ pub(super) struct WindowTuner {
     credit: Credit,
     demand: BdpEstimator,
     stream_window: StreamWindow,
+    min_connection_window: u32,
     /// The input since the last check, and the amount that causes the next.
     received: usize,
     check_after: usize,
@@ -101,12 +105,22 @@ impl WindowTuner {
         Self::new(inboxes, credit, window)
     }
 
+    /// Like [`Self::for_foreign`], for a server. Each stream's window is covered before the proxy
+    /// opens it, so the connection's window need not bound the memory.
+    pub(super) fn for_foreign_server(inboxes: Arc<Inboxes>, path: Option<TcpPath>) -> Self {
+        Self {
+            min_connection_window: FOREIGN_SERVER_WINDOW,
+            ..Self::for_foreign(inboxes, &MESH_BUDGET, memory::stream_window(), path)
+        }
+    }
+
     fn new(inboxes: Arc<Inboxes>, credit: Credit, stream_window: usize) -> Self {
         Self {
             inboxes,
             credit,
             demand: BdpEstimator::new(Instant::now()),
             stream_window: StreamWindow::new(stream_window as u32),
+            min_connection_window: 0,
             received: 0,
             check_after: CHECK_AFTER,
             recheck: None,
@@ -120,10 +134,11 @@ impl WindowTuner {
 
     /// Returns the connection's window, with which the handshake must start too.
     pub(super) fn connection_window(&self) -> u32 {
-        match &self.credit {
+        let needed = match &self.credit {
             Credit::Sidecar(credit) => credit.connection_window(),
             Credit::Foreign { credit, .. } => credit.lock().connection_window(),
-        }
+        };
+        needed.max(self.min_connection_window)
     }
 
     /// Returns the credit in which a client must count its streams, unless the peer is a sidecar.
