@@ -27,7 +27,8 @@ pub(crate) static TRANSFERS: LazyLock<Vec<Transfer>> = LazyLock::new(|| {
         (2, Download, Reader, 4 * MIB),
         (1, Download, Neither, 4 * MIB),
         (1, Download, Writer, MIB),
-        (2, Upload, Reader, 2 * MIB),
+        // Together, the clients have more uploads than Tomcat runs for one connection.
+        (4, Upload, Reader, 2 * MIB),
         (1, Upload, Neither, 2 * MIB),
         (1, Upload, Writer, MIB),
         (10, Download, Neither, 20_000),

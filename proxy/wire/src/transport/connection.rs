@@ -22,7 +22,7 @@ use proxy_core::util::supervise::Tasks;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{Notify, SemaphorePermit};
+use tokio::sync::{Notify, SemaphorePermit, watch};
 use tokio::time::Instant;
 use tokio_util::io::InspectReader;
 
@@ -49,6 +49,8 @@ pub struct Connection {
     /// Set unless the server is a sidecar.
     credit: Option<Arc<Mutex<ForeignCredit>>>,
     reads: Arc<Reads>,
+    /// Whether the server has sent its first bytes, which are its SETTINGS.
+    greeted: watch::Receiver<bool>,
     /// Notified at each tick while the server is unresponsive.
     silence: Notify,
     /// The requests that wait for the head of their response.
@@ -117,9 +119,14 @@ impl Connection {
         I: AsyncRead + AsyncWrite + Unpin + std::marker::Send + 'static,
     {
         let (inboxes, reads) = (Arc::<Inboxes>::default(), Arc::<Reads>::default());
+        let (greeting, greeted) = watch::channel(false);
         let io = InspectReader::new(io, {
             let reads = reads.clone();
-            move |_| {
+            let mut greeting = Some(greeting);
+            move |bytes: &[u8]| {
+                if let Some(greeting) = greeting.take() {
+                    greeting.send_replace(!bytes.is_empty());
+                }
                 reads.received.store(true, Ordering::Relaxed);
                 reads.awaits_server.store(false, Ordering::Relaxed);
             }
@@ -161,6 +168,7 @@ impl Connection {
             inboxes,
             credit: windows.foreign_credit(),
             reads,
+            greeted,
             silence: Notify::new(),
             waiting: AtomicU32::new(0),
             delivery: OnceLock::new(),
@@ -200,6 +208,20 @@ impl Connection {
         // A read makes the connection usable again before the next tick.
         let is_silent = state.silence.is_some() && !self.reads.received.load(Ordering::Relaxed);
         !(state.closed || is_full || is_silent)
+    }
+
+    /// Waits for the server's first bytes. Returns false if it closes the connection instead.
+    pub(super) async fn is_greeted(&self) -> bool {
+        let mut greeted = self.greeted.clone();
+        greeted.wait_for(|is_greeted| *is_greeted).await.is_ok()
+    }
+
+    pub(super) fn has_capacity(&self) -> bool {
+        self.accepts_streams(&self.state())
+    }
+
+    pub(super) fn streams(&self) -> u32 {
+        self.state().streams
     }
 
     pub(super) fn usage(&self, now: Instant) -> ConnectionUsage {

@@ -1,6 +1,8 @@
 //! The HTTP/2 connection pool for one address. Connections open on demand and are shared by all
 //! streams. A distant sidecar gets several, among which `placement` chooses.
 
+mod crowding;
+
 use super::connection::{Connection, ServerKind, StreamLease};
 use super::connector::{ConnectionLifetime, MtlsConnector};
 use super::external::{ExternalConnector, ExternalStream};
@@ -92,6 +94,8 @@ pub struct Http2Pool {
     spread_lock: Arc<tokio::sync::Mutex<bool>>,
     /// Whether the last connection attempt reached a sidecar.
     has_reached_sidecar: AtomicBool,
+    /// The end of the period in which streams share crowded connections.
+    shares_until: Mutex<Option<Instant>>,
 }
 
 #[derive(Debug)]
@@ -154,6 +158,7 @@ impl Http2Pool {
             connect_lock: Arc::default(),
             spread_lock: Arc::default(),
             has_reached_sidecar: AtomicBool::new(false),
+            shares_until: Mutex::default(),
         })
     }
 
@@ -236,6 +241,9 @@ impl Http2Pool {
         if let Some(lease) = self.try_lease(timeout) {
             return Ok(lease);
         }
+        if let Some(lease) = self.lease_beside_crowded(timeout).await {
+            return Ok(lease);
+        }
         // Share a failed attempt's error with its waiters, or each would dial a dead address in
         // turn. One that joined late still gets the rest of its own timeout.
         if let Some(failure) = last_failure
@@ -288,6 +296,9 @@ impl Http2Pool {
         let mut connections = self.connections();
         // The open streams of an evicted connection keep it alive.
         connections.retain(|entry| !entry.connection.closed() && is_current(entry));
+        if self.avoids_crowding() {
+            return Some((self.lease_uncrowded(&connections)?, false));
+        }
         let mut open = connections.iter().map(|entry| &entry.connection);
         if open.clone().all(|it| it.bulk.get().is_none()) {
             return Some((open.find_map(Connection::lease)?, false));
@@ -307,6 +318,19 @@ impl Http2Pool {
         timeout: Duration,
         permit: Option<SemaphorePermit<'static>>,
     ) -> Result<StreamLease, DialError> {
+        let entry = self.connect(timeout).await?;
+        *entry.connection.permit.lock() = permit;
+        self.insert(entry)
+    }
+
+    /// Adds a connection to the pool, and reserves its first stream.
+    fn insert(&self, entry: PoolEntry) -> Result<StreamLease, DialError> {
+        let lease = entry.connection.lease().ok_or(DialError::Full)?;
+        self.connections().push(entry);
+        Ok(lease)
+    }
+
+    async fn connect(&self, timeout: Duration) -> Result<PoolEntry, DialError> {
         if self.connections().len() >= MAX_CONNECTIONS {
             return Err(DialError::Full);
         }
@@ -373,13 +397,10 @@ impl Http2Pool {
         };
         // A custom connector has set its own.
         connection.delivery.get_or_init(|| delivery);
-        *connection.permit.lock() = permit;
-        let lease = connection.lease().ok_or(DialError::Full)?;
-        self.connections().push(PoolEntry {
+        Ok(PoolEntry {
             connection,
             lifetime,
-        });
-        Ok(lease)
+        })
     }
 }
 
