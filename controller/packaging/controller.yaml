@@ -7,9 +7,8 @@ dataDir: /var/lib/maille/data
 # The secrets that `maille-controller init` generated. Only the user `maille` may read them. A
 # controller that joins with a token fetches them automatically.
 secrets: /var/lib/maille/secrets
+# The daily backup of maille-backup.timer uses this socket.
 adminSocket: /run/maille/admin.sock
-# Set this when you enable maille-backup.timer, so that `maille check` reports a missed backup.
-# backupMaxAge: 26h
 peers: ["c1:4701", "c2:4701", "c3:4701"]
 bootstrapExpect: 3
 advertise:

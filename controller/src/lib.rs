@@ -7,6 +7,7 @@
 mod overload;
 mod fleet;
 mod acme;
+mod port_protection;
 mod node;
 mod peering;
 mod secrets;

@@ -12,7 +12,6 @@ kind: GatewayParameters
 metadata: {name: edge, namespace: shop}
 spec:
   replicas: 2
-  externalTrafficPolicy: Local # keeps the client's address
   resources:
     requests: {cpu: 500m, memory: 128Mi}
 ---

@@ -15,7 +15,6 @@ spec:
   retries:
     attempts: 2
     perTryTimeout: 1s
-    # This also repeats POST. If that could do harm, use [connect-failure, refused-stream].
     on: [gateway-error]
   ejection:
     consecutiveErrors: 5

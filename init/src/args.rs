@@ -160,7 +160,8 @@ pub struct Cni {
 #[command(name = "maille-init")]
 pub struct Args {
     /// Which traffic to redirect. pod: all inbound and outbound TCP. host: only outbound traffic to
-    /// virtual IPs and --outbound-networks, and inbound traffic to --inbound-ports.
+    /// virtual IPs and --outbound-networks, and inbound traffic to the ports of --proxy-config and
+    /// --inbound-ports.
     #[arg(long, value_enum, default_value = "pod")]
     pub mode: Mode,
 
@@ -202,8 +203,17 @@ pub struct Args {
     #[arg(long, value_name = "CIDR", value_delimiter = ',', default_values = [DEFAULT_VIRTUAL_V4, DEFAULT_VIRTUAL_V6])]
     pub virtual_range: Vec<IpNet>,
 
-    /// Host mode: application ports whose inbound traffic is redirected, for example
-    /// 8080,9000-9010.
+    /// Host mode: the sidecar's configuration file. Inbound traffic to the ports of its workloads
+    /// is redirected if TPROXY is used, except SSH and the mesh's own ports. No user but root may
+    /// have write access to it [default: /etc/maille/proxy.yaml, on a watched host]
+    #[arg(long, value_name = "FILE")]
+    pub proxy_config: Option<PathBuf>,
+
+    /// The ports that were read from `proxy_config`.
+    #[arg(skip)]
+    pub listed_ports: Vec<u16>,
+
+    /// Host mode: further ports whose inbound traffic is redirected, for example 8080,9000-9010.
     #[arg(long, value_name = "PORTS", value_delimiter = ',')]
     pub inbound_ports: Vec<PortRange>,
 
@@ -212,7 +222,7 @@ pub struct Args {
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     pub outbound_networks: Vec<IpNet>,
 
-    /// Host mode: how connections to --inbound-ports reach the proxy.
+    /// Host mode: how inbound connections reach the proxy.
     #[arg(long, value_enum, default_value = "auto")]
     pub interception: InterceptionMode,
 
@@ -286,6 +296,11 @@ pub struct Args {
     /// Remove all of Maille's rules and routes, regardless of the options they were installed with.
     #[arg(long, group = "action")]
     pub remove: bool,
+
+    /// Remove the outbound and DNS rules and the routes that were installed with --watched. The
+    /// inbound rules stay, so the application's ports are closed while no proxy runs.
+    #[arg(long, conflicts_with_all = ["simulate", "check", "verify", "remove"])]
+    pub stop: bool,
 
     /// Whether to reach nftables through netlink instead of `nft`, as the CNI plugin does.
     #[arg(skip)]

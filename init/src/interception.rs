@@ -26,12 +26,16 @@ pub struct Choice {
 }
 
 impl Choice {
-    /// Chooses NAT although the user has not asked for it.
+    /// Chooses NAT although the user has not asked for it, and drops the listed ports. NAT would
+    /// open them although the firewall closes them, and Envoy would lead them to loopback.
     pub fn nat(mut settings: RedirectSettings, reason: String) -> Self {
         settings.interception = Interception::Redirect;
+        let listed = std::mem::take(&mut settings.listed);
+        settings.inbound.retain(|range| !listed.contains(range));
+        let nat_reason = (!settings.inbound.is_empty()).then_some(reason);
         Self {
             settings,
-            nat_reason: Some(reason),
+            nat_reason,
         }
     }
 
@@ -39,7 +43,7 @@ impl Choice {
     pub fn warning(&self) -> Option<String> {
         let reason = self.nat_reason.as_ref()?;
         Some(format!(
-            "the firewall's rules for --inbound-ports do not apply, because connections are redirected with NAT: {reason}. \
+            "the firewall's rules for the application's ports do not apply, because connections are redirected with NAT: {reason}. \
              Restrict these ports with strict mTLS or an authorization policy, and pass --interception=redirect to confirm"
         ))
     }

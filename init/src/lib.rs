@@ -16,6 +16,7 @@ mod routing;
 pub mod namespace;
 pub mod sandbox;
 pub mod args;
+mod proxy_config;
 pub mod system;
 
 pub mod check;

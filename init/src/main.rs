@@ -49,7 +49,7 @@ fn main() -> ExitCode {
         }
         Some(Command::Sandbox(args)) => Err(sandbox::run(args)),
         None => enter_namespace(cli.netns.as_deref())
-            .and_then(|()| watch::record(&cli.args, || apply::run(&cli.args))),
+            .and_then(|()| watch::run_and_record(cli.args.clone(), log)),
     };
     match result {
         Ok(outcome) => {

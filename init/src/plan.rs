@@ -27,7 +27,7 @@ pub const OUTBOUND_GUARD_CHAIN: &str = "MAILLE_OUTBOUND_GUARD";
 pub const DNS_PORT: u16 = 53;
 /// SSH, the controllers' ports and the mesh port. Administration and Raft must not depend on a
 /// sidecar.
-const MANAGEMENT_PORTS: [PortRange; 3] = [
+pub(crate) const MANAGEMENT_PORTS: [PortRange; 3] = [
     PortRange {
         first: 22,
         last: 22,
@@ -212,8 +212,12 @@ pub struct RedirectSettings {
     pub outbound_networks: Vec<IpNet>,
     /// Whether the host has no IPv4 address, so that only a loopback source works.
     pub lacks_ipv4_address: bool,
+    /// Whether any outbound traffic or DNS query is redirected.
+    pub redirects_outbound: bool,
     /// Registered ports, host mode only.
     pub inbound: Vec<PortRange>,
+    /// The entries of `inbound` that come from the sidecar's file. They need TPROXY.
+    pub listed: Vec<PortRange>,
     /// How connections to the registered ports reach the proxy.
     pub interception: Interception,
     /// Application ports that bypass the proxy.
@@ -453,6 +457,9 @@ fn route_prefix(range: IpNet) -> IpNet {
 /// the virtual ranges precede the loopback rule, because the resolver may be on loopback and the
 /// virtual ranges are routed there.
 fn outbound(settings: &RedirectSettings, family: Family) -> Option<Chain> {
+    if !settings.redirects_outbound {
+        return None;
+    }
     let to_proxy = Target::Redirect(settings.ports.outbound);
     let mut rules = Vec::new();
     rules.extend(settings.owner.uid.map(|uid| Rule {

@@ -4,7 +4,9 @@
 //! or a run by hand changes what the watcher maintains, and `--remove` leaves it idle. The proxy
 //! reads the watcher's `status`, and passes it on for `maille check`.
 
+mod accepted_ports;
 mod events;
+mod proxy_starts;
 mod record;
 mod status;
 
@@ -15,15 +17,16 @@ use std::{
 
 use crate::{
     apply::Installed,
-    args::Ipv6,
+    args::Args,
     error::InitError,
     firewall::has_legacy_table,
     interception::{self, Choice, LastProxy},
     plan::{Family, Interception},
-    system,
+    proxy_config, system,
 };
 use events::RulesetEvents;
-pub use record::record;
+use proxy_starts::ProxyStarts;
+pub use record::run_and_record;
 use record::{RecordFile, RecordedRun};
 use status::{Fault, StatusServer};
 
@@ -42,6 +45,7 @@ const LOSS_REPORTED_FOR: Duration = Duration::from_secs(3_600);
 #[derive(Debug)]
 struct Maintained {
     run: RecordedRun,
+    args: Args,
     wanted: Choice,
     /// Differs from `wanted` if the kernel lacks TPROXY.
     installed: Choice,
@@ -54,6 +58,8 @@ struct Maintained {
 struct Watcher {
     maintained: Option<Maintained>,
     lost_at: Option<Instant>,
+    /// Whether a proxy has started since its configuration file was last read.
+    has_new_proxy: bool,
     /// The error of the last pass.
     failure: Option<String>,
 }
@@ -71,15 +77,20 @@ pub fn run(log: impl Fn(&str)) -> InitError {
             "cannot serve the status, so `maille check` reports nothing for this host: {error}"
         ));
     });
+    let starts = ProxyStarts::listen().inspect_err(|error| {
+        log(&format!(
+            "cannot follow the sidecar's ports, so reload maille-init after changing them: {error}"
+        ));
+    });
     let events = RulesetEvents::subscribe(TICK);
     let mut watcher = Watcher::default();
     let mut pass = |has_event: bool| {
+        watcher.has_new_proxy |= starts.as_ref().is_ok_and(ProxyStarts::take);
         watcher.pass(has_event, &log);
         if let Ok(status) = &status {
-            // With IPv6 off, a peer may reach the application itself.
-            let has_ipv6 = |it: &&Maintained| it.run.args().is_ok_and(|it| it.ipv6 != Ipv6::Off);
-            let maintained = watcher.maintained.as_ref().filter(has_ipv6);
-            status.set(watcher.fault(), maintained.map(|it| &it.installed.settings));
+            let maintained = watcher.maintained.as_ref();
+            let installed = maintained.map(|it| (&it.args, &it.installed.settings));
+            status.set(watcher.fault(), installed);
         }
     };
     pass(true);
@@ -104,12 +115,21 @@ impl Watcher {
     fn reconcile(&mut self, has_event: bool, log: &impl Fn(&str)) -> Result<(), InitError> {
         // Locked until the end of the pass.
         let mut file = RecordFile::lock(true)?;
-        let Some(run) = file.read()? else {
+        let Some(mut run) = file.read()? else {
             *self = Self::default();
             return Ok(());
         };
-        let args = run.args()?;
-        let previous = self.maintained.as_ref().filter(|it| it.run == run);
+        let mut args = run.args()?;
+        if std::mem::take(&mut self.has_new_proxy)
+            && let Some(ports) = proxy_config::read_ports(&args, log)
+        {
+            accepted_ports::store(&args, &ports, log);
+            args.listed_ports.clone_from(&ports);
+            run.listed_ports = ports;
+            file.write(Some(&run))?;
+        }
+        let previous = self.maintained.as_ref();
+        let previous = previous.filter(|it| it.run.time == run.time);
         let last = match previous.map(|it| &it.wanted.settings.interception) {
             Some(Interception::Redirect) => LastProxy::NotTransparent,
             _ => LastProxy::Unknown,
@@ -147,6 +167,7 @@ impl Watcher {
         }
         self.maintained = Some(Maintained {
             run,
+            args,
             wanted,
             installed,
             forwarded,
@@ -168,6 +189,8 @@ impl Watcher {
             Some(Fault::Forwarded)
         } else if maintained.installed.nat_reason.is_some() {
             Some(Fault::Nat)
+        } else if maintained.args.stop {
+            Some(Fault::Stopped)
         } else {
             was_lost.then_some(Fault::Restored)
         }

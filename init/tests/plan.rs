@@ -84,6 +84,8 @@ prop_compose! {
             inbound: if pod { Vec::new() } else { inbound },
             skip_inbound, skip_outbound, skip_destinations, skip_sources,
             interception: Interception::Redirect,
+            redirects_outbound: true,
+            listed: Vec::new(),
             routes: true,
             preserve_source: false,
             keep_connections: false,

@@ -34,7 +34,7 @@ const LIMITS: HttpLimits = HttpLimits {
     max_header_bytes: 1_000,
     max_headers: 30,
     max_concurrent_streams: 1,
-    unreachable_timeout: std::time::Duration::ZERO,
+    unreachable_timeout: None,
 };
 
 /// Checks that a forwarded request parses to the same request, with no trailing bytes.

@@ -20,9 +20,9 @@ pub use mesh::{
     rate_limit, spiffe, traffic,
 };
 pub use mesh::{other_meshes, port_set};
+pub use util::{allow_list, hooks, quantity, retry_after, text};
 pub use util::{backoff, duration, histogram, log_filter, pod_templates, re2, runtime, yaml};
-pub use util::{quantity, retry_after, text};
 pub use xds::{
-    delta, mesh_version, node, redirection, resource, server, services, sotw, type_url,
-    workload_digest,
+    delta, envoy_admin, mesh_version, node, redirection, resource, server, services, sotw,
+    type_url, workload_digest,
 };

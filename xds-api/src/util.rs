@@ -2,9 +2,11 @@
 
 pub mod text;
 pub mod runtime;
+pub mod allow_list;
 pub mod backoff;
 pub mod duration;
 pub mod histogram;
+pub mod hooks;
 pub mod log_filter;
 pub mod pod_templates;
 pub mod quantity;

@@ -1,5 +1,6 @@
 //! The xDS protocol, as pure state machines.
 
+pub mod envoy_admin;
 pub mod mesh_version;
 pub mod node;
 pub mod redirection;

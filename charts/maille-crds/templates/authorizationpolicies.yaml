@@ -44,8 +44,8 @@ spec:
         description: >-
           Controls which clients may call which workloads. Deny policies are evaluated
           first, and any match denies the request. Then, if any Allow policy applies to the
-          port, one of its rules must match. Plaintext clients have no identity and match no
-          rule that names one.
+          port, one of its rules must match. A plaintext client has no identity, so it
+          matches no Allow rule that names one, and every such Deny rule.
         properties:
           apiVersion:
             type: string
@@ -75,7 +75,7 @@ spec:
                 minItems: 1
                 type: array
               routedBackends:
-                description: "Whether the policy extends to the other backends to which routes send its traffic, such as a canary or a mirror. Default: it does not, and `maille check` fails for each such backend."
+                description: "Whether the policy extends to the other backends to which routes send its traffic, such as a canary or a mirror. Default: `Enforce`."
                 enum:
                 - Enforce
                 - EnforceWherePossible
@@ -166,7 +166,7 @@ spec:
                               type: string
                             type: array
                           trustDomains:
-                            description: "Trust domains of the client's identity, to which `namespaces` and `notNamespaces` then refer. A source allows a client of a peered mesh only if it names that mesh's trust domain, here or in `identities`. Default: none."
+                            description: "Trust domains of the client's identity, to which `namespaces` and `notNamespaces` then refer. A source allows a client of a peered mesh only if it names that mesh's trust domain, here or in `identities`. With this field, a source matches no plaintext client. Default: none."
                             items:
                               type: string
                             type: array

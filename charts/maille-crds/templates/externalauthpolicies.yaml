@@ -127,7 +127,7 @@ spec:
                     type: array
                 type: object
               http:
-                description: "The settings for the protocol `HTTP`. Default: none."
+                description: "The settings for the protocol `HTTP`, which needs `path` or `checkPath`. Default: none."
                 properties:
                   allowedHeaders:
                     description: "The request headers to send besides `Authorization`, or `*` for all. A policy also sends `Cookie`. Default: none."
@@ -174,7 +174,7 @@ spec:
                 - GRPC
                 type: string
               routedBackends:
-                description: "Whether the policy extends to the other backends to which routes send its traffic, such as a canary or a mirror. Default: it does not, and `maille check` fails for each such backend."
+                description: "Whether the policy extends to the other backends to which routes send its traffic, such as a canary or a mirror. Default: `Enforce`."
                 enum:
                 - Enforce
                 - EnforceWherePossible

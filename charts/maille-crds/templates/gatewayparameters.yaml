@@ -108,7 +108,7 @@ spec:
                 pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
                 type: string
               externalTrafficPolicy:
-                description: "The policy of that Service. `Local` preserves the client's address. Default: `Cluster`."
+                description: "The policy of that Service. `Local` preserves the client's address. Default: `Local` for a new `LoadBalancer`, the current value for an existing one, and `Cluster` for a `NodePort`."
                 enum:
                 - Cluster
                 - Local

@@ -152,7 +152,7 @@ spec:
                 minItems: 1
                 type: array
               routedBackends:
-                description: "Whether the policy extends to the other backends to which routes send its traffic, such as a canary or a mirror. Default: it does not, and `maille check` fails for each such backend."
+                description: "Whether the policy extends to the other backends to which routes send its traffic, such as a canary or a mirror. Default: `Enforce`."
                 enum:
                 - Enforce
                 - EnforceWherePossible

@@ -35,7 +35,7 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: Mesh-wide settings. A mesh has one MeshSettings, named `default`.
+        description: "Mesh-wide settings. A mesh has one MeshSettings, named `default`, and a write replaces all of it. A write that sets a field is rejected if it also ends a protection by omitting it: strict mTLS, `mtls.port`, the denial of requests or of egress, or `jwt.allowedUrls`. To end one, name the weaker value, or only remove fields."
         properties:
           apiVersion:
             type: string
@@ -217,7 +217,7 @@ spec:
                         - percent
                         type: object
                       "on":
-                        description: "The conditions that trigger a retry. A number is an HTTP status code. Default: connect-failure, refused-stream, gateway-error."
+                        description: "The conditions that trigger a retry. A number is an HTTP status code. A POST or PATCH that may have been processed is retried only for a gRPC status, unless the object has the label `maille.dev/retry-methods: all`. Default: connect-failure, refused-stream, gateway-error."
                         items:
                           x-kubernetes-int-or-string: true
                         type: array
@@ -345,7 +345,7 @@ spec:
                       type: object
                     type: array
                   port:
-                    description: "The port that carries mTLS between proxies. With `Application`, NetworkPolicies and firewalls see the same ports as without the mesh. In a mesh with traffic, go through the values in order. Default: `Mesh`."
+                    description: "The port that carries mTLS between proxies. With `Application`, NetworkPolicies and firewalls see the same ports as without the mesh. In a mesh with traffic, go through the values in order. Default: `Application`, or `Mesh` in a mesh that was founded with that."
                     enum:
                     - Mesh
                     - PreferMesh
@@ -364,7 +364,7 @@ spec:
                       type: string
                     type: array
                   queryParameters:
-                    description: "Query parameters whose values are shown. Names are case-sensitive. Default: none."
+                    description: "Query parameters whose values are shown, also in the access log. Names are case-sensitive. Default: none."
                     items:
                       type: string
                     type: array

@@ -167,7 +167,7 @@ spec:
                     - percent
                     type: object
                   "on":
-                    description: "The conditions that trigger a retry. A number is an HTTP status code. Default: connect-failure, refused-stream, gateway-error."
+                    description: "The conditions that trigger a retry. A number is an HTTP status code. A POST or PATCH that may have been processed is retried only for a gRPC status, unless the object has the label `maille.dev/retry-methods: all`. Default: connect-failure, refused-stream, gateway-error."
                     items:
                       x-kubernetes-int-or-string: true
                     type: array

@@ -37,8 +37,8 @@ spec:
       openAPIV3Schema:
         description: >-
           An application on a host. Its labels are merged with those of the sidecar that
-          registers under the same name, and take precedence. A Workload that has addresses
-          but no sidecar is a plaintext endpoint.
+          registers under the same name, and take precedence. A Workload that has
+          addresses, and has never had a sidecar, is a plaintext endpoint.
         properties:
           apiVersion:
             type: string
@@ -56,7 +56,7 @@ spec:
                 - json
                 type: string
               addresses:
-                description: "Addresses at which the workload is reached in plaintext while no sidecar has registered it. Default: none (reachable only through its sidecar)."
+                description: "Addresses at which the workload is reached in plaintext until a sidecar registers it. After that sidecar stops, they are used only if the label `maille.dev/plaintext-fallback` is `true`. With `false`, they are never used. Default: none (reachable only through its sidecar)."
                 items:
                   type: string
                 type: array

@@ -52,8 +52,10 @@ groups:
             Maille. Save a snapshot from each controller for the report, then replace the diverged
             controller's data. See docs/guides/backup-and-restore.md.
       - alert: MailleBackupOverdue
+        # Until the first backup, the age is the mesh's. Its incarnation is the time of its founding.
         expr: >-
-          time() - max(maille_controller_backup_timestamp_seconds)
+          time()
+          - max(maille_controller_backup_timestamp_seconds > 0 or maille_controller_mesh_incarnation)
           > min(maille_controller_backup_max_age_seconds > 0)
         for: 15m
         labels: {severity: warning}

@@ -123,9 +123,7 @@ bundleEndpoint:
   key: /etc/maille-bundle/tls.key
   {{- end }}
 {{- end }}
-{{- if .Values.backup.enabled }}
 backupMaxAge: {{ .Values.backup.maxAge }}
-{{- end }}
 {{- with .Values.configuration }}
 {{ toYaml . }}
 {{- end }}

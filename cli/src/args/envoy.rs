@@ -39,7 +39,7 @@ pub struct EnvoyBootstrap {
     /// certificate, or from the join token]
     #[arg(long, value_name = "NAME")]
     pub service_account: Option<String>,
-    /// The port of Envoy's admin interface, on loopback.
+    /// The loopback port for Envoy's readiness and statistics.
     #[arg(long, default_value_t = 4792, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub admin_port: u16,
 }

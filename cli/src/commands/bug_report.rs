@@ -1,9 +1,8 @@
 //! `maille bug-report`: writes an archive that a user can attach to a bug report.
 //!
 //! The sources run concurrently, so that one that hangs does not cost the others their time. They
-//! pass everything to the `collector`, which applies `allow_list`. The `archive` applies `scrub`.
+//! pass everything to the `collector`, which applies the allow list. The `archive` applies `scrub`.
 
-mod allow_list;
 mod scrub;
 mod log;
 mod collector;

@@ -60,8 +60,8 @@ pub(crate) async fn wait_for_certificate(settings: &AgentSettings) -> String {
 }
 
 async fn query_agent(settings: &AgentSettings) -> Option<String> {
-    let address = &settings.listen.admin;
-    let (status, text) = exchange(address, Method::GET, "/status", String::new())
+    let address = settings.listen.admin.to_string();
+    let (status, text) = exchange(&address, Method::GET, "/status", String::new())
         .await
         .ok()?;
     if status != StatusCode::OK {

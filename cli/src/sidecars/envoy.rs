@@ -12,7 +12,7 @@ use cli_core::sidecars::agent::settings::{AgentKind, AgentSettings};
 use cli_core::sidecars::envoy::arguments::arguments;
 use cli_core::sidecars::envoy::bootstrap::bootstrap;
 use cli_core::util::binaries;
-use cli_core::util::http_client::exchange;
+use cli_core::util::http_client::{FetchError, exchange, exchange_over};
 use cli_core::util::signals::ShutdownSignals;
 use http::{Method, StatusCode};
 use tokio::net::UnixStream;
@@ -23,6 +23,7 @@ use super::child::{ChildProcess, exit_code};
 use crate::args::envoy::Run;
 use crate::sidecars::account;
 use xds_api::backoff::Backoff;
+use xds_api::envoy_admin;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The delay before restarting the agent. Envoy keeps serving its config meanwhile.
@@ -76,9 +77,9 @@ pub(crate) async fn run(args: &Run) -> Outcome {
     };
     let supervisor = Supervisor {
         agent,
-        agent_admin: settings.listen.admin,
+        agent_admin: settings.listen.admin.to_string(),
         envoy,
-        admin,
+        admin: envoy_admin::socket_path(&settings.agent.socket),
         drain_time: args.drain_time,
     };
     supervisor.run(signals).await
@@ -171,8 +172,8 @@ struct Supervisor {
     /// The agent's admin address.
     agent_admin: String,
     envoy: ChildProcess,
-    /// Envoy's admin address.
-    admin: String,
+    /// Envoy's admin socket.
+    admin: PathBuf,
     drain_time: Duration,
 }
 
@@ -213,12 +214,7 @@ impl Supervisor {
             );
         }
         let deadline = Instant::now() + self.drain_time;
-        let response = exchange(
-            &self.admin,
-            Method::POST,
-            "/drain_listeners?graceful",
-            String::new(),
-        );
+        let response = call_envoy(&self.admin, Method::POST, "/drain_listeners?graceful");
         if let Err(error) = response.await {
             eprint(&format!("cannot drain Envoy: {error}"));
             return;
@@ -242,15 +238,29 @@ async fn deregister(agent_admin: &str) {
     }
 }
 
+/// Sends a request to Envoy's admin socket.
+async fn call_envoy(
+    socket: &Path,
+    method: Method,
+    path: &str,
+) -> Result<(StatusCode, String), FetchError> {
+    let connected = UnixStream::connect(socket).await;
+    let stream = connected.map_err(|source| FetchError::Connect {
+        address: socket.display().to_string(),
+        source,
+    })?;
+    exchange_over(stream, "envoy", method, path, String::new()).await
+}
+
 /// Returns whether Envoy reports open connections. Uses the listeners' gauges, which are current,
 /// because `server.total_connections` is up to five seconds old.
-async fn has_connections(admin: &str) -> bool {
+async fn has_connections(admin: &Path) -> bool {
     const PATH: &str = "/stats?filter=^listener.*downstream_cx_active$";
-    let response = exchange(admin, Method::GET, PATH, String::new()).await;
+    let response = call_envoy(admin, Method::GET, PATH).await;
     response.is_ok_and(|(_, gauges)| any_open(&gauges))
 }
 
-/// Ignores the admin listener, which carries this request.
+/// Ignores the admin listeners, which carry this request and those of scrapers.
 fn any_open(gauges: &str) -> bool {
     let gauges = gauges.lines().filter_map(|line| line.rsplit_once(": "));
     let mut others = gauges.filter(|(name, _)| !name.starts_with("listener.admin."));
@@ -261,14 +271,17 @@ fn any_open(gauges: &str) -> bool {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpListener;
+    use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+    use tokio::net::{TcpListener, UnixListener};
 
     /// Responds to successive requests with these statuses, and returns their request lines.
-    async fn mock_admin(listener: TcpListener, statuses: &[&str]) -> Vec<String> {
+    async fn mock_admin<S: AsyncRead + AsyncWrite + Unpin>(
+        accept: impl AsyncFn() -> S,
+        statuses: &[&str],
+    ) -> Vec<String> {
         let mut requests = Vec::new();
         for status in statuses {
-            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut stream = accept().await;
             let mut head = [0; 1_024];
             let length = stream.read(&mut head).await.unwrap();
             let head = String::from_utf8_lossy(&head[..length]).into_owned();
@@ -282,7 +295,9 @@ mod tests {
     #[tokio::test]
     async fn agent_keeps_running_until_envoy_has_drained() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let admin = listener.local_addr().unwrap().to_string();
+        let directory = tempfile::tempdir().unwrap();
+        let admin = directory.path().join("admin");
+        let socket = UnixListener::bind(&admin).unwrap();
         let sleeper =
             || ChildProcess::start("a program", Path::new("sleep"), &["60".into()]).unwrap();
         let mut supervisor = Supervisor {
@@ -294,13 +309,19 @@ mod tests {
                 backoff: RESTART_BACKOFF,
                 restart_at: None,
             },
-            agent_admin: admin.clone(),
+            agent_admin: listener.local_addr().unwrap().to_string(),
             envoy: sleeper(),
             admin,
             drain_time: Duration::from_secs(20),
         };
-        let statuses = ["202 Accepted", "200 OK", "200 OK", "200 OK"];
-        let both = async { tokio::join!(mock_admin(listener, &statuses), supervisor.drain()) };
+        let serving = async {
+            let agent = async || listener.accept().await.unwrap().0;
+            let envoy = async || socket.accept().await.unwrap().0;
+            let mut requests = mock_admin(agent, &["202 Accepted", "200 OK"]).await;
+            requests.extend(mock_admin(envoy, &["200 OK", "200 OK"]).await);
+            requests
+        };
+        let both = async { tokio::join!(serving, supervisor.drain()) };
         let (requests, ()) = timeout(Duration::from_secs(30), both).await.unwrap();
         let expected = [
             "POST /withdraw HTTP/1.1",

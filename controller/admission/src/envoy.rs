@@ -1,6 +1,9 @@
 //! Envoy as the sidecar: a second container next to `maille-proxy agent`, which holds the
 //! certificate and the connection to the controllers.
 
+use std::net::Ipv4Addr;
+use std::path::Path;
+
 use serde_json::{Map, Value, json};
 
 use super::annotations::{DATA_VOLUME, ENVOY_CONTAINER, METRICS_PORT};
@@ -8,9 +11,10 @@ use super::containers::{self, container};
 use super::probes::ProxiedProbe;
 use super::proxy_config::DATA_PATH;
 use super::settings::SidecarSettings;
+use xds_api::envoy_admin::AdminAddresses;
 use xds_api::ports;
 
-/// Envoy's admin port, on loopback only.
+/// The loopback port for the harmless pages of Envoy's admin interface.
 pub(super) const ADMIN_PORT: u16 = ports::ENVOY_ADMIN;
 /// The agent's cluster name, and the authority of RPCs to it.
 const AGENT_CLUSTER: &str = "agent";
@@ -94,6 +98,13 @@ fn bootstrap(account: &str) -> Value {
             "endpoints": [{"lb_endpoints": [{"endpoint": {"address": address}}]}],
         },
     });
+    let agent_socket = socket_path();
+    let addresses = AdminAddresses {
+        agent_socket: Path::new(&agent_socket),
+        agent_admin: (Ipv4Addr::LOCALHOST, ports::PROXY_ADMIN).into(),
+        port: ADMIN_PORT,
+        is_pod: true,
+    };
     json!({
         "node": {"id": "$(POD_NAMESPACE)/$(POD_NAME)", "cluster": account, "metadata": {"maille": "envoy"}},
         "dynamic_resources": {
@@ -111,11 +122,11 @@ fn bootstrap(account: &str) -> Value {
             "transport_api_version": "V3",
             "grpc_services": [service],
         }},
-        "static_resources": {"clusters": [cluster]},
+        "static_resources": addresses.static_resources(&cluster),
         "layered_runtime": {"layers": [{
             "name": "maille",
             "static_layer": {"re2.max_program_size.error_level": MAX_REGEX_PROGRAM_SIZE},
         }]},
-        "admin": {"address": {"socket_address": {"address": "127.0.0.1", "port_value": ADMIN_PORT}}},
+        "admin": addresses.admin(),
     })
 }

@@ -40,6 +40,8 @@ pub struct Injector {
     cni: bool,
     linkerd: bool,
     pub(super) node_daemon: Option<NodeDaemonConfig>,
+    /// Generates the secret of a lifecycle hook. Injection has no other randomness.
+    pub(super) new_secret: fn() -> String,
 }
 
 /// The inputs of injection besides the pod.
@@ -88,6 +90,7 @@ impl Injector {
             cni: injection.cni,
             linkerd: injection.linkerd_compat,
             node_daemon: injection.node_daemon.clone(),
+            new_secret: xds_api::hooks::new_secret,
         })
     }
 
@@ -285,7 +288,7 @@ impl Injector {
         if settings.workload_api {
             workload_api::add(pod);
         }
-        let mut probes = probes::rewrite(pod, &mut original, settings);
+        let mut probes = probes::rewrite(pod, &mut original, settings, self.new_secret);
         if settings.sidecar == SidecarKind::Envoy {
             probes.push(envoy::readiness_probe());
         }

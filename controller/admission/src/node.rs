@@ -88,6 +88,7 @@ impl Injector {
         let warnings = self.other_mesh_warnings(&pod["metadata"], context.namespace);
         let mut edit = PatchBuilder::new(pod.clone());
         add_gate(&mut edit, &mut settings, context);
+        self.protect_hooks(&mut edit);
         let (pod, patch) = edit.finish();
         Some(if patch.is_empty() {
             InjectOutcome::Skipped(SkipReason::Injected)
@@ -98,6 +99,17 @@ impl Injector {
                 warnings,
             }
         })
+    }
+
+    /// Gives the pod's hooks a secret, also those that another webhook has added since the gate.
+    fn protect_hooks(&self, pod: &mut PatchBuilder) {
+        let recorded = UndoRecord::from_pod(pod.value());
+        let mut original = recorded.clone();
+        probes::add_secret_headers(pod, &mut original, self.new_secret);
+        if original != recorded {
+            let text = json!(original.to_annotation());
+            pod.set(&["metadata", "annotations", ORIGINAL], text);
+        }
     }
 
     /// Validates the mode label in a namespace's `metadata`, against the namespace's `settings`.

@@ -1,9 +1,9 @@
 //! Rewrites probes to go through the sidecar. The kubelet is not in the mesh, so strict mTLS would
 //! reject it.
 //!
-//! `postStart` and `preStop` HTTP hooks are rewritten too. `exec` handlers, and handlers that
-//! target another host, are unchanged. A pod can also keep its HTTP readiness probes, which then
-//! reach the sidecar as ordinary plaintext requests.
+//! `postStart` and `preStop` HTTP hooks are rewritten too, and get a secret. `exec` handlers, and
+//! handlers that target another host, are unchanged. A pod can also keep its HTTP readiness probes,
+//! which then reach the sidecar as ordinary plaintext requests.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +11,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderName, HeaderValue};
 use serde::Serialize;
 use serde_json::{Value, json};
+use xds_api::hooks;
 
 use super::annotations::{INJECTED_CONTAINERS, METRICS_PORT};
 use super::patch::PatchBuilder;
@@ -80,11 +81,13 @@ pub(super) fn rewrite(
     pod: &mut PatchBuilder,
     original: &mut UndoRecord,
     settings: &SidecarSettings,
+    new_secret: fn() -> String,
 ) -> Vec<ProxiedProbe> {
     let mut probes = Vec::new();
     for found in find_rewritable(&pod.value()["spec"], settings) {
         let (list, field, handler_type) = (found.list, found.field, found.handler_type);
-        let (index, probe) = (found.index.to_string(), found.probe);
+        let index = found.index.to_string();
+        let mut probe = found.probe;
         let mut probe_path: Vec<&str> = vec!["spec", list, &index];
         probe_path.extend(field.split('/'));
         let handler = [&probe_path[..], &[handler_type]].concat();
@@ -93,12 +96,46 @@ pub(super) fn rewrite(
         if handler_type != "httpGet" {
             pod.remove(&handler);
         }
+        if is_hook(field) {
+            probe.container = hooks::with_secret(&probe.container, &new_secret());
+        }
         let path = format!("/probe/{}/{}", probe.container, probe.kind);
         let proxied = json!({"path": path, "port": METRICS_PORT});
         pod.set(&[&probe_path[..], &["httpGet"]].concat(), proxied);
         probes.push(probe);
     }
     probes
+}
+
+/// Adds a secret header to each hook that lacks one, for a pod whose probes are not rewritten.
+pub(super) fn add_secret_headers(
+    pod: &mut PatchBuilder,
+    original: &mut UndoRecord,
+    new_secret: fn() -> String,
+) {
+    for found in find(&pod.value()["spec"]) {
+        if !is_hook(found.field) {
+            continue;
+        }
+        let index = found.index.to_string();
+        let mut path = vec!["spec", found.list, &index];
+        path.extend(found.field.split('/'));
+        path.push("httpGet");
+        let before = pod.get(&path).cloned().unwrap_or_default();
+        let mut headers = items(&before["httpHeaders"]).to_vec();
+        if headers.iter().any(|it| it["name"] == hooks::SECRET_HEADER) {
+            continue;
+        }
+        let container = &found.probe.container;
+        original.record_probe(container, found.field, json!({"httpGet": before}));
+        headers.push(json!({"name": hooks::SECRET_HEADER, "value": new_secret()}));
+        path.push("httpHeaders");
+        pod.set(&path, headers.into());
+    }
+}
+
+fn is_hook(field: &str) -> bool {
+    field.starts_with("lifecycle/")
 }
 
 /// Returns the probes that a proxy can perform.
@@ -146,8 +183,11 @@ fn find(spec: &Value) -> Vec<ProbeLocation> {
                     continue;
                 };
                 // Kubernetes waits for a hook as long as the pod's grace period allows.
-                let is_hook = field.contains('/');
-                let default = if is_hook { MAX_TIMEOUT_SECONDS } else { 1 };
+                let default = if is_hook(field) {
+                    MAX_TIMEOUT_SECONDS
+                } else {
+                    1
+                };
                 let timeout = probe["timeoutSeconds"].as_u64().unwrap_or(default);
                 let probe = ProxiedProbe {
                     container: name.to_owned(),

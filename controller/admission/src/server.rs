@@ -43,6 +43,7 @@ use super::review::{AdmissionRequest, AdmissionResponse};
 use super::settings::predates_uid_range;
 use super::skip::SkipReason;
 use super::update::keep_injected;
+use controller_core::consensus::Consensus;
 use controller_core::security::tls;
 use controller_core::security::tls::AcceptLimits;
 use controller_core::util::connection_limit::ConnectionLimiter;
@@ -114,6 +115,8 @@ impl AdmissionMetrics {
 #[derive(Debug)]
 pub struct MeshView {
     pub state: watch::Receiver<Arc<State>>,
+    /// For the changes that keep an upgrade from being finalized.
+    pub consensus: Arc<dyn Consensus>,
     pub proxies: Arc<dyn AckSource>,
 }
 

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod gateway_pod;
+mod hooks;
 mod native_settings;
 mod openshift;
 mod reinvocation;
@@ -41,7 +42,9 @@ fn injection() -> InjectionConfig {
 pub(super) fn injector(change: impl FnOnce(&mut InjectionConfig)) -> Injector {
     let mut injection = injection();
     change(&mut injection);
-    Injector::new(&injection, "test.mesh").unwrap()
+    let mut injector = Injector::new(&injection, "test.mesh").unwrap();
+    injector.new_secret = || "0123456789abcdef".repeat(2);
+    injector
 }
 
 /// Injects a pod in a namespace that opts in.

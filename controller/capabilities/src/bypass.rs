@@ -1,8 +1,8 @@
 //! Detection of routes, failover and exports that lead a policy's traffic past the policy.
 //!
 //! For example, a `JWTPolicy` targets the Service `api`, and a route sends a tenth of that
-//! Service's requests to `api-canary`, whose sidecars ask for no token. This module finds the hops
-//! and the policies to compare, and `causes` compares them.
+//! Service's requests to another namespace, whose sidecars ask for no token. This module finds the
+//! hops and the policies to compare, and `causes` compares them.
 
 mod rewrites;
 mod report;

@@ -229,6 +229,10 @@ impl Dependents {
                 self.objects
                     .extend(mesh.routes_to(&backend).into_iter().cloned());
             }
+            // A Service's own routes report the gaps that any other route causes.
+            for (_, (service, _)) in mesh.failover_ports(&namespace) {
+                self.objects.extend(mesh.attached_routes(&service).cloned());
+            }
             // A backend's own TrafficPolicy can keep it from failing over.
             let ports = mesh.failover_ports(&namespace).into_iter();
             for (backend, _) in ports.flat_map(|(_, port)| mesh.diverted_ports(&port)) {

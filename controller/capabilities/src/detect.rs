@@ -226,7 +226,9 @@ pub(super) fn egress_modes(object: &AnyObject) -> Option<String> {
     let AnyObject::MeshSettings(settings) = object else {
         return None;
     };
-    (!is_default(&settings.spec.egress)).then(|| "spec.egress".to_owned())
+    let egress = &settings.spec.egress;
+    let is_set = !is_default(&egress.mode.unwrap_or_default()) || !egress.overrides.is_empty();
+    is_set.then(|| "spec.egress".to_owned())
 }
 
 /// Finds a backend or mirror of a Service's own route that is an `ExternalService` of its
@@ -251,7 +253,7 @@ pub(super) fn audit_mode(object: &AnyObject) -> Option<String> {
             policy.spec.audit.then(|| "spec.audit".to_owned())
         }
         AnyObject::MeshSettings(settings) => {
-            let is_set = settings.spec.default_authorization == DefaultAuthorization::Audit;
+            let is_set = settings.spec.default_authorization == Some(DefaultAuthorization::Audit);
             is_set.then(|| "spec.defaultAuthorization".to_owned())
         }
         _ => None,

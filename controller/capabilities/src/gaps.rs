@@ -3,9 +3,11 @@
 //! so that warnings can name them.
 
 mod affected;
+mod outbound;
 
-use super::limited::LimitedClient::{self, Envoy, Grpc, OldEnvoy};
+use super::limited::LimitedClient::{self, Envoy, Grpc, OldEnvoy, OldProxy};
 use super::{auth, detect, jwt, rate_limits};
+use controller_model::upgrade::TRAFFIC_DEFAULTS_LEVEL;
 use controller_model::{AnyObject, Kind, Mesh, Name};
 
 pub(super) use affected::is_server;
@@ -155,6 +157,24 @@ pub(super) static GAP_RULES: &[GapRule] = &[
         affects: is_behind_tcp_route,
     },
     GapRule {
+        label: "`RateLimitPolicy`, on a port without `appProtocol`",
+        clients: &[Envoy],
+        denies: false,
+        consequence: "do not count a request without an HTTP version, unless the port declares an HTTP `appProtocol`",
+        detect: rate_limits::enforced,
+        affects: limits_undeclared_port,
+    },
+    GapRule {
+        label: "`RateLimitPolicy`, on a port without `appProtocol`",
+        clients: &[OldProxy],
+        denies: false,
+        consequence: "do not count a request without an HTTP version, unless the port declares an HTTP `appProtocol`",
+        detect: rate_limits::enforced,
+        affects: |mesh, object, workload| {
+            mesh.level() >= TRAFFIC_DEFAULTS_LEVEL && limits_undeclared_port(mesh, object, workload)
+        },
+    },
+    GapRule {
         label: "policies about requests or networks, on a backend of a `TCPRoute`",
         clients: &[OldEnvoy, Envoy],
         // The route's connections may carry no HTTP, and any sidecar then denies them too.
@@ -210,6 +230,30 @@ pub(super) static GAP_RULES: &[GapRule] = &[
         affects: |mesh, object, workload| tls_targets(mesh, object, workload).any(has_wildcard),
     },
     GapRule {
+        label: "`BackendTLSPolicy` for a Service with unmeshed endpoints",
+        clients: &[Grpc],
+        denies: true,
+        consequence: "cannot originate TLS, so they send no calls to the unmeshed endpoints",
+        detect: outbound::service_tls,
+        affects: outbound::must_originate_tls,
+    },
+    GapRule {
+        label: "`BackendTLSPolicy` for a Service with unmeshed endpoints",
+        clients: &[OldProxy],
+        denies: false,
+        consequence: "send requests to the unmeshed endpoints in plaintext",
+        detect: outbound::service_tls,
+        affects: outbound::must_originate_tls,
+    },
+    GapRule {
+        label: "`retries`, a rule's `retry`",
+        clients: &[OldProxy],
+        denies: false,
+        consequence: "retry every method, so they can execute a POST twice",
+        detect: outbound::limited_retries,
+        affects: outbound::must_spare_posts,
+    },
+    GapRule {
         label: "`MeshSettings.tracing`: `protocol: http`, `headersFrom`, an `ExternalService`",
         clients: &[Envoy],
         denies: false,
@@ -240,6 +284,11 @@ pub(super) static GAP_RULES: &[GapRule] = &[
     },
 ];
 
+fn limits_undeclared_port(mesh: &Mesh, object: &AnyObject, workload: &Name) -> bool {
+    let limits = mesh.limits_on_undeclared_ports(workload);
+    limits.contains(&super::gateways::name_of(object))
+}
+
 /// Returns whether some kind of client cannot enforce an object.
 pub fn can_have_gaps(object: &AnyObject) -> bool {
     GAP_RULES.iter().any(|rule| (rule.detect)(object).is_some())
@@ -251,11 +300,10 @@ pub fn may_have_gaps(mesh: &Mesh, kind: Kind) -> bool {
         Kind::AuthorizationPolicy
         | Kind::ExternalAuthPolicy
         | Kind::JwtPolicy
+        | Kind::BackendTlsPolicy
         | Kind::RateLimitPolicy => true,
-        Kind::BackendTlsPolicy | Kind::ExternalService | Kind::MeshSettings => {
-            !mesh.external_services().is_empty()
-        }
+        Kind::ExternalService | Kind::MeshSettings => !mesh.external_services().is_empty(),
         _ => false,
     };
-    is_relevant && mesh.count(kind) > 0
+    (is_relevant && mesh.count(kind) > 0) || outbound::has_retries(mesh, kind)
 }

@@ -48,8 +48,8 @@ pub use peering::closed_exports::newly_closed_exports;
 pub use peering::federated_bundles::{bundle_warning, unaccepted_bundle};
 pub use peering::{export_warning, new_exports, resumed_roots};
 pub use table::{Feature, TABLE};
-pub use unenforced::runs_without_proxy;
-pub use weakened::{ended_protections, weakened_settings};
+pub use unenforced::{opaque_ports, runs_without_proxy};
+pub use weakened::{omitted_protections, rejected_omissions, weakened_settings};
 
 use controller_model::policies::server_policy::ServerPolicy;
 use controller_model::references::conditions::Condition;
@@ -173,7 +173,6 @@ impl<'a> Audience<'a> {
             found.extend(unenforced::selected_opaque_port(mesh, object));
             found.extend(auth::selected_authorizer(mesh, object));
             found.extend(unenforced::unmeshed_servers(mesh, object));
-            found.extend(unenforced::plaintext_fallback(mesh, object));
             found.extend(unenforced::service_port(mesh, object));
             found.extend(egress::meshed_network(mesh, object));
         }

@@ -68,6 +68,18 @@ impl<'a> Server<'a> {
         }
     }
 
+    /// Returns the server as it would be if no policy were extended to it.
+    #[must_use]
+    pub fn without_extensions(&self) -> Self {
+        let applied = self.policies.0.iter().copied();
+        Self {
+            workload: self.workload.clone(),
+            port: self.port,
+            has_sidecar: self.has_sidecar,
+            policies: applied.filter(|(_, is_extended)| !is_extended).collect(),
+        }
+    }
+
     pub fn policies(&self) -> impl Iterator<Item = &ServerPolicy<'a>> {
         self.policies.0.iter().map(|(policy, _)| policy)
     }
@@ -142,16 +154,17 @@ fn find<'a>(mesh: &'a Mesh, port: &ServicePortName) -> Vec<Server<'a>> {
     servers
 }
 
-/// Imagines a workload that has only the labels of a Service's selector.
-fn future_server<'a>(mesh: &'a Mesh, (service, number): &ServicePortName) -> Option<Server<'a>> {
+/// Imagines a `Workload` that has only the labels of a Service's selector, and returns it with its
+/// target port.
+pub fn future_workload(
+    mesh: &Mesh,
+    (service, number): &ServicePortName,
+) -> Option<(AnyObject, u16)> {
     let spec = mesh.services().get(service).map(|it| &it.object.spec)?;
     let (name, port) = match spec.port(*number)?.target() {
         PortRef::Number(port) => (String::new(), port),
         PortRef::Name(name) => (name, *number),
     };
-    if spec.selector.is_empty() {
-        return Some(listed_server(mesh, &(service.clone(), *number), port));
-    }
     let object = Object {
         metadata: Metadata {
             namespace: service.namespace.clone(),
@@ -168,8 +181,17 @@ fn future_server<'a>(mesh: &'a Mesh, (service, number): &ServicePortName) -> Opt
             ..WorkloadSpec::default()
         },
     };
-    let imagined = mesh.with_object(AnyObject::Workload(Arc::new(object)));
-    let workload = Name::new(service.namespace.as_str(), FUTURE_WORKLOAD);
+    Some((AnyObject::Workload(Arc::new(object)), port))
+}
+
+/// Evaluates the [`future_workload`] of a Service port.
+fn future_server<'a>(mesh: &'a Mesh, service: &ServicePortName) -> Option<Server<'a>> {
+    let (object, port) = future_workload(mesh, service)?;
+    if object.metadata().labels.is_empty() {
+        return Some(listed_server(mesh, service, port));
+    }
+    let workload = object.key().name;
+    let imagined = mesh.with_object(object);
     let applied = Server::new(&imagined, &workload, port)
         .policies
         .0

@@ -69,7 +69,7 @@ features! {
         label: "`HTTPRoute`: `retry`",
         envoy: Partial("`backoff` is not a minimum: Envoy's delay is random, and may be shorter"),
         grpc: Partial(
-            "calls are retried on `UNAVAILABLE`, whatever `codes` lists, and the delay may be shorter than `backoff`",
+            "calls are retried only if the rule or the route's label names POST, and then on `UNAVAILABLE`, whatever `codes` lists; the delay may be shorter than `backoff`",
         ),
         detect: detect::route_retry,
     }

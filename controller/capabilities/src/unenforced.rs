@@ -27,14 +27,11 @@ fn servers(mesh: &Mesh, object: &AnyObject) -> Option<BTreeSet<Name>> {
     (!services.is_empty()).then(|| endpoints.map(|endpoint| endpoint.name).collect())
 }
 
-/// Returns whether clients reach a workload without a proxy. A `Workload` that has neither a
-/// registration nor addresses is a stopped host.
+/// Returns whether clients reach a workload without a proxy. They do not reach a stopped host.
 pub fn runs_without_proxy(mesh: &Mesh, workload: &Name) -> bool {
     match mesh.instance(mesh.endpoint_workload(workload)) {
         Some(instance) => instance.mesh() == MeshMode::None,
-        None => mesh
-            .workload(workload)
-            .is_some_and(|spec| !spec.addresses.is_empty()),
+        None => !mesh.plaintext_addresses(workload).is_empty(),
     }
 }
 
@@ -47,38 +44,6 @@ pub(super) fn unmeshed_servers(mesh: &Mesh, object: &AnyObject) -> Option<(Strin
         "{count} of its workloads, such as {first}, have no sidecar, so this policy has no effect on them; add them to the mesh"
     );
     Some(("spec".to_owned(), text))
-}
-
-/// Returns the field path and a warning if clients would bypass a policy while a sidecar is
-/// stopped, because its `Workload` has addresses. `object` is the policy or the `Workload`.
-pub(super) fn plaintext_fallback(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
-    let warning = |workload: &Name, policies: String| {
-        format!(
-            "while the sidecar of {workload} is not registered, clients call the `addresses` of its Workload in plaintext, which can bypass {policies}; remove them"
-        )
-    };
-    let name = name_of(object);
-    if let AnyObject::Workload(workload) = object {
-        let instance = mesh.instance(&name);
-        let ports = &instance
-            .filter(|_| !workload.spec.addresses.is_empty())?
-            .ports;
-        let mut policies = mesh.policies_of(&name).candidates;
-        policies.retain(|policy| {
-            let mut numbers = ports.iter().filter_map(|it| u16::try_from(it.port).ok());
-            !policy.is_audit() && numbers.any(|port| mesh.selects_port(policy, &name, port))
-        });
-        let policies = Vec::from_iter(policies.iter().map(|it| it.key().to_string()));
-        let text = warning(&name, policies.join(", "));
-        return (!policies.is_empty()).then(|| ("spec.addresses".to_owned(), text));
-    }
-    let falls_back = |server: &Name| {
-        let spec = mesh.workload(server);
-        mesh.instance(server).is_some() && spec.is_some_and(|it| !it.addresses.is_empty())
-    };
-    let server = servers(mesh, object)?.into_iter().find(falls_back)?;
-    let policy = ObjectKey::new(object.kind(), name);
-    Some(("spec".to_owned(), warning(&server, policy.to_string())))
 }
 
 /// Returns the field path and a warning if a selector includes the proxies of a Gateway.
@@ -128,7 +93,7 @@ pub(super) fn encrypted_requests(mesh: &Mesh, object: &AnyObject) -> Option<(Str
 }
 
 /// Returns the ports that a workload, its sidecar or one of its Services declares as opaque.
-fn opaque_ports(mesh: &Mesh, workload: &Name) -> BTreeSet<u32> {
+pub fn opaque_ports(mesh: &Mesh, workload: &Name) -> BTreeSet<u32> {
     let registered = mesh.instance(workload).into_iter().flat_map(|it| &it.ports);
     let registered = registered.filter(|it| matches!(it.protocol(), Protocol::Tcp | Protocol::Tls));
     let declared = mesh.workload(workload).into_iter().flat_map(|it| &it.ports);

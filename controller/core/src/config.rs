@@ -75,7 +75,7 @@ pub struct Config {
     pub renew_expired_for_seconds: u64,
     /// How long an expired workload certificate stays in the issuance log.
     pub keep_issuance_seconds: u64,
-    /// The age at which the last backup is reported as overdue. 0 if no backups are expected.
+    /// The age at which the last backup is reported as overdue.
     pub backup_max_age_seconds: u64,
     /// A user-supplied root CA, used instead of one generated at bootstrap.
     pub root: Option<RootFiles>,

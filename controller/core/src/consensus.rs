@@ -14,8 +14,11 @@ use tonic::Status;
 use xds_api::maille::v1::LeaseId;
 use xds_api::maille::v1::{ShareRequest, ShareResponse};
 
+use crate::util::analysis;
 use controller_model::upgrade::{UnservedMesh, UpgradeBlocker};
-use controller_model::{ApplyResult, IssuanceRecord, Proposal, Rejection, RejectionCode, State};
+use controller_model::{
+    ApplyResult, IssuanceRecord, Mesh, Proposal, Rejection, RejectionCode, State,
+};
 
 /// How long [`wait_throttled`] ignores a channel after a change that it was not waiting for.
 const THROTTLE_INTERVAL: Duration = Duration::from_millis(50);
@@ -50,6 +53,12 @@ pub enum FinalizeError {
         "controller {0} does not respond, so its version is unknown; start it, or remove it with `maille members remove`"
     )]
     Unreachable(String),
+    /// The number of changes to traffic, which only an operator may accept.
+    #[error(
+        "the upgrade is not finalized while the check `finalization` has findings ({0} now); \
+         follow their advice in `maille check`, or accept them with `maille upgrade finalize`"
+    )]
+    PendingChanges(usize),
     #[error(transparent)]
     Consensus(#[from] ConsensusError),
 }
@@ -61,6 +70,12 @@ pub trait Consensus: fmt::Debug + Send + Sync + 'static {
 
     /// Returns a watch of whether this controller is the leader of a mesh that it serves.
     fn leader_watch(&self) -> watch::Receiver<bool>;
+
+    /// Returns a recent count of the changes to traffic that finalizing the upgrade would make.
+    /// Returns `None` before the first count, or if there is no upgrade that can be finalized.
+    fn pending_changes(&self) -> Option<usize> {
+        None
+    }
 
     /// Proposes a write through the leader. `Ok` means committed, but may hold a rejection.
     fn propose(
@@ -111,8 +126,10 @@ pub trait LeaderConsensus: Consensus {
         proposal: Proposal,
     ) -> BoxFuture<'static, Result<ApplyResult, ConsensusError>>;
 
-    /// Raises the feature level to that of this version. Returns the previous level.
-    fn finalize_upgrade(&self, author: String) -> BoxFuture<'static, Result<u32, FinalizeError>>;
+    /// Raises the feature level to that of this version, unless that would change traffic. Returns
+    /// the previous level.
+    fn finalize_implicitly(&self, author: String)
+    -> BoxFuture<'static, Result<u32, FinalizeError>>;
 }
 
 /// The leader's division of mesh-wide rate limits, which is never written to the log.
@@ -129,6 +146,22 @@ pub trait ShareAllocator: Consensus {
 pub trait LeaseSink: fmt::Debug + Send + Sync + 'static {
     /// Renews the known leases and returns the unknown ones.
     fn renew(&self, leases: &[LeaseId]) -> Vec<LeaseId>;
+}
+
+/// Fails if finalizing the upgrade would change traffic. `count_changes` runs in the analysis pool.
+pub async fn require_no_changes(
+    mesh: &Mesh,
+    count_changes: fn(&Mesh) -> usize,
+) -> Result<(), FinalizeError> {
+    let mesh = mesh.clone();
+    match analysis::run(move || count_changes(&mesh)).await {
+        Ok(0) => Ok(()),
+        Ok(count) => Err(FinalizeError::PendingChanges(count)),
+        Err(error) => {
+            let message = format!("cannot predict the effects of finalizing the upgrade: {error}");
+            Err(ConsensusError::Unavailable(message).into())
+        }
+    }
 }
 
 /// Waits for a condition like [`watch::Receiver::wait_for`], but a busy channel wakes the task only

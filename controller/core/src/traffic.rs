@@ -27,7 +27,7 @@ pub use table::Reporter;
 pub use tap::TapSession;
 pub(crate) use tap::TapStream;
 pub use tap::validate_tap;
-pub use view::Visibility;
+pub use view::{TrafficAccess, Visibility};
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -111,18 +111,16 @@ impl Traffic {
             .table()
             .map_err(|it| Status::unavailable(it.message()))?;
         let state = self.state();
-        let (visibility, live_tables) = (Visibility(query.namespaces), query.live_tables);
+        let access = TrafficAccess {
+            traffic: Visibility(query.namespaces),
+            paths: Visibility(query.path_namespaces),
+        };
+        let live_tables = query.live_tables;
         let controller = self.controller.to_string();
         // A query over a large mesh takes tens of milliseconds.
         let running = tokio::task::spawn_blocking(move || {
             let clock = table.clock();
-            let query = Query::new(
-                state.mesh(),
-                &request,
-                &visibility,
-                clock,
-                query.timeline_end,
-            );
+            let query = Query::new(state.mesh(), &request, &access, clock, query.timeline_end);
             let mut totals = TrafficTotals::new(&request, table.interval());
             let mut has_resent = false;
             table.for_each(|workload| {
@@ -135,7 +133,7 @@ impl Traffic {
                 totals.add_changes(changes::select(
                     state.changes(),
                     &request,
-                    &visibility,
+                    &access.traffic,
                     clock.unix_now,
                 ));
                 if query.starts_before_the_table() {

@@ -39,6 +39,10 @@ pub fn for_standard_crds(objects: &[Value]) -> Result<Vec<Value>, String> {
 fn rule_policy(route: &Value, index: usize, mut spec: Value) -> Value {
     let (name, mut metadata) = (route["name"].as_str().unwrap_or_default(), route.clone());
     metadata["name"] = json!(format!("{name}-{index}"));
+    // The route's label chooses the retried methods, and has no effect on a policy.
+    if let Some(fields) = metadata.as_object_mut() {
+        fields.remove("labels");
+    }
     spec["targetRef"] = json!({
         "group": GATEWAY_API, "kind": "HTTPRoute", "name": name, "sectionName": index.to_string(),
     });

@@ -15,6 +15,9 @@ use super::rules::RuleBuilder;
 const MAX_RULES: usize = 16;
 /// Matches in a route. Each has at most four of the 128 regular expressions that a route may have.
 const MAX_MATCHES: usize = 32;
+/// Extends a route's retries to POST and PATCH, as nginx's `non_idempotent` does. This crate
+/// writes plain JSON, and does not link the resource types that declare the label.
+const RETRY_METHODS_LABEL: &str = "maille.dev/retry-methods";
 
 /// The property that decides which rules can share a route: their policies.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -179,7 +182,12 @@ fn manifests(member: &Member<'_>, site: &Site<'_>, drafts: &[RouteDraft]) -> Vec
                 );
             }
         }
-        out.push(object(source, "HTTPRoute", &name, spec));
+        let mut route = object(source, "HTTPRoute", &name, spec);
+        let has_retry = draft.rules.iter().any(|rule| rule.get("retry").is_some());
+        if has_retry && member.settings.proxying.retries_all_methods {
+            route["metadata"]["labels"] = json!({RETRY_METHODS_LABEL: "all"});
+        }
+        out.push(route);
     }
     out
 }

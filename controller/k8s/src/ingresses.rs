@@ -97,6 +97,8 @@ impl IngressSync {
                 fetched.clone(),
             );
             let basis = Arc::clone(&state);
+            let deployed = self.deployed.borrow_and_update().clone();
+            planner.deployed = deployed.unwrap_or_default();
             // The cost depends on users' objects, and this task also runs the Kubernetes watches.
             let task = tokio::task::spawn_blocking(move || {
                 let plan = planner.plan(&listed.0, &listed.1, &listed.2, &basis);
@@ -119,6 +121,7 @@ impl IngressSync {
             tokio::select! {
                 changed = ingresses.changed() => changed.ok()?,
                 changed = classes.changed() => changed.ok()?,
+                Ok(()) = self.deployed.changed(), if !is_idle => {}
                 () = tokio::time::sleep(polled::POLL_INTERVAL), if !fetched.is_empty() => {}
                 is_open = async { self.states.wait_for(is_changed).await.is_ok() } => is_open.then_some(())?,
             }

@@ -14,12 +14,11 @@ use crate::client::versions;
 use crate::sync::resource_index::{self, messages};
 use crate::translate::reference_grant::ReferenceGrants;
 use crate::translate::routes::{self, RouteOutcome};
-use controller_capabilities::unaccepted_bundle;
+use controller_capabilities::{rejected_omissions, unaccepted_bundle};
 use controller_core::identity::now;
 use controller_model::kinds::fields::metadata::Metadata;
 use controller_model::limits::MAX_OBJECT_BYTES;
 use controller_model::manifest::value;
-use controller_model::upgrade::FINALIZATION_WARNING;
 use controller_model::{AnyObject, Kind, ManagedBy, State};
 
 /// The errors and warnings for an object. Each message starts with the field path.
@@ -29,6 +28,8 @@ pub struct ValidationResult {
     pub errors: Vec<String>,
     /// Warnings shown to the user.
     pub warnings: Vec<String>,
+    /// Whether the object finalizes the upgrade, unless that would change traffic.
+    pub needs_finalization: bool,
     /// The accepted object, for its review. A route has its Gateway parents too.
     pub subject: Option<AnyObject>,
 }
@@ -99,7 +100,10 @@ fn validate_resource(object: &Value, state: &State) -> ValidationResult {
         result.errors = messages(&parsed.problems);
         result.warnings = messages(&parsed.warnings);
         for item in parsed.objects {
-            result.accept(state, item.object);
+            match state.mesh().missing_check_path(&item.object) {
+                Some((path, message)) => result.errors.push(format!("{path}: {message}")),
+                None => result.accept(state, item.object),
+            }
         }
     }
     let metadata = Metadata {
@@ -116,11 +120,22 @@ fn validate_resource(object: &Value, state: &State) -> ValidationResult {
 }
 
 impl ValidationResult {
-    /// Records a valid object, and warns if it needs a higher feature level.
+    /// Rejects an update of `MeshSettings` that ends a protection by omitting it. `old` is the
+    /// version in the API server, which the mesh may not have synced yet.
+    pub fn reject_omissions(&mut self, old: &Value, state: &State) {
+        if let Some(AnyObject::MeshSettings(new)) = &self.subject
+            && let Some(AnyObject::MeshSettings(old)) = validate_resource(old, state).subject
+        {
+            let errors = rejected_omissions(state.mesh(), &old, new);
+            self.errors.extend(errors.into_iter().map(with_path));
+        }
+    }
+
+    /// Records a valid object, and whether it needs a higher feature level.
     fn accept(&mut self, state: &State, object: AnyObject) {
         let (kind, json) = (object.kind(), object.to_json());
         if !kind.is_gateway_kind() && state.is_finalized_by_object(kind, &json) {
-            self.warnings.push(format!("spec: {FINALIZATION_WARNING}"));
+            self.needs_finalization = true;
         } else {
             self.warnings
                 .extend(state.too_new(kind, &json).map(with_path));
@@ -231,6 +246,31 @@ mod tests {
             &[],
             &["spec: an Allow policy without rules"],
         );
+    }
+
+    #[test]
+    fn a_check_needs_a_path_unless_the_policy_is_stored_without_one() {
+        let mut object = json!({
+            "apiVersion": Kind::ExternalAuthPolicy.api_version(), "kind": "ExternalAuthPolicy",
+            "metadata": {"name": "web", "namespace": "desk"},
+            "spec": {"ports": [80], "backendRef": {"name": "login", "port": 81}},
+        });
+        let mut log = TestLog::new();
+        let errors = |object: &Value, log: &TestLog| super::validate(object, &log.state).errors;
+        assert!(errors(&object, &log)[0].starts_with("spec.http: set `checkPath`"));
+
+        let login = "{apiVersion: v1, kind: Service, metadata: {name: login, namespace: desk}, \
+            spec: {ports: [{port: 81}]}}";
+        log.put(&format!("{login}\n---\n{object}"))
+            .into_result()
+            .unwrap();
+        assert!(errors(&object, &log).is_empty());
+        object["spec"]["timeout"] = json!("1s");
+        assert!(errors(&object, &log).is_empty());
+        object["metadata"]["name"] = json!("another");
+        assert_eq!(errors(&object, &log).len(), 1);
+        object["spec"]["http"] = json!({"path": ""});
+        assert!(errors(&object, &log).is_empty());
     }
 
     #[test]

@@ -114,6 +114,9 @@ pub struct Initialize {
     /// See [`super::State::founding_id`].
     #[prost(string, tag = "4")]
     pub founding_id: String,
+    /// Whether `mtls.port` defaults to `Application`. From feature level 6.
+    #[prost(bool, tag = "5")]
+    pub defaults_to_application_ports: bool,
 }
 
 /// Puts and deletes objects atomically.

@@ -53,6 +53,11 @@ pub struct Mesh {
     pub(super) index: u64,
     pub(super) incarnation: u64,
     pub(super) level: u32,
+    /// Whether `mtls.port` defaults to `Application`. Fixed when the mesh is founded, because
+    /// firewalls depend on it.
+    pub(super) defaults_to_application_ports: bool,
+    /// In the result of [`Mesh::at_level`], the committed feature level. Otherwise 0.
+    pub(super) committed_level: u32,
     pub(super) original_domain: Arc<str>,
     pub(super) added_domains: Option<Arc<AddedDomains>>,
     pub(super) roots: Arc<Vec<Root>>,
@@ -79,6 +84,8 @@ pub struct Mesh {
     /// Derived from the routes and `listener_sets`.
     pub(super) gateway_index: GatewayIndex,
     pub(super) instances: OrdMap<Name, Arc<InstanceEntry>>,
+    /// The `Workload`s whose sidecar is no longer registered.
+    pub(super) stopped_hosts: OrdSet<Name>,
     pub(super) vips: OrdMap<Name, Vip>,
     /// Derived from `vips`.
     pub(super) vip_owners: OrdMap<IpAddr, Name>,
@@ -133,8 +140,15 @@ impl Mesh {
     pub fn at_level(&self, level: u32) -> Self {
         Self {
             level,
+            committed_level: self.policy_level(),
             ..self.clone()
         }
+    }
+
+    /// Returns the feature level that decides what policies mean. It is not lowered for an older
+    /// client, which must not admit a request that the other proxies deny.
+    pub(crate) fn policy_level(&self) -> u32 {
+        self.level.max(self.committed_level)
     }
 
     /// Returns the trust roots, oldest first, so that the bundle does not depend on which one is
@@ -308,6 +322,8 @@ impl Mesh {
     pub(super) fn remove(&mut self, key: &ObjectKey) -> bool {
         if key.kind() == Kind::JwtPolicy {
             self.carry_keys(&key.name, None);
+        } else if key.kind() == Kind::Workload {
+            self.stopped_hosts.remove(&key.name);
         }
         self.end_assignments(key, None);
         self.write(key, |tables| tables.remove(key))

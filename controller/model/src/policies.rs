@@ -3,6 +3,7 @@
 pub(super) mod backend_tls;
 pub mod egress;
 pub(crate) mod auth;
+pub mod defaults;
 pub mod displacement;
 pub(super) mod fault_expiry;
 pub mod extension;
@@ -15,6 +16,8 @@ pub mod policy_attachment;
 pub mod precedence;
 pub mod protective;
 pub(super) mod rate_limits;
+mod retries;
 pub mod rule_match;
 mod selection;
 pub mod server_policy;
+mod undeclared_ports;

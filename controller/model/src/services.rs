@@ -11,4 +11,5 @@ pub mod pod;
 pub mod scope;
 pub(crate) mod selectors;
 pub mod slices;
+mod stopped_hosts;
 pub mod vip;

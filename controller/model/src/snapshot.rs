@@ -62,6 +62,8 @@ mod table {
     pub(super) const FORMER_VIP: u16 = 23;
     /// Only in backups, from feature level 5.
     pub(super) const ARCHIVED_RECORD: u16 = 24;
+    /// From feature level 6.
+    pub(super) const STOPPED_HOST: u16 = 25;
     pub(super) const END: u16 = 0xffff;
 }
 
@@ -185,6 +187,10 @@ impl State {
             table::OBJECT => self.load_object(decode_strict(payload, "an object")?)?,
             table::VIP => self.load_vip(&decode_strict(payload, "a virtual address")?)?,
             table::INSTANCE => self.load_instance(decode_strict(payload, "an instance")?)?,
+            table::STOPPED_HOST => {
+                let name = decode_strict(payload, "a stopped host")?;
+                self.mesh.stopped_hosts.insert(name);
+            }
             table::STATE => self.load_state(decode_strict(payload, "the state's header")?),
             table::QUARANTINED_VIP => {
                 let row: QuarantinedVipRow = decode_strict(payload, "a released virtual IP")?;
@@ -284,6 +290,7 @@ impl State {
         self.mesh.index = row.index;
         self.mesh.incarnation = row.incarnation;
         self.mesh.level = row.level;
+        self.mesh.defaults_to_application_ports = row.defaults_to_application_ports;
         self.mesh.original_domain = row.trust_domain.into();
         self.mesh.added_domains = row.added_domains.map(Arc::new);
         self.mesh.roots = Arc::new(row.roots);
@@ -394,6 +401,7 @@ fn mesh_rows(mesh: &Mesh) -> impl Iterator<Item = EncodedRow> + '_ {
         index: mesh.index,
         incarnation: mesh.incarnation,
         level: mesh.level,
+        defaults_to_application_ports: mesh.defaults_to_application_ports,
         trust_domain: mesh.original_domain.to_string(),
         added_domains: mesh.added_domains.as_deref().cloned(),
         roots: mesh.roots.to_vec(),
@@ -416,6 +424,7 @@ fn mesh_rows(mesh: &Mesh) -> impl Iterator<Item = EncodedRow> + '_ {
         instance: entry.instance.clone(),
         changed_at: entry.changed_at,
     });
+    let stopped_hosts = mesh.stopped_hosts.iter();
     let acme = mesh.acme_records.values();
     let imports = mesh.imports.values().flatten();
     let imports = imports.map(|(peering, service)| ImportRow {
@@ -429,6 +438,7 @@ fn mesh_rows(mesh: &Mesh) -> impl Iterator<Item = EncodedRow> + '_ {
         .chain(objects.map(|object| row(table::OBJECT, &object)))
         .chain(vips.map(|vip| row(table::VIP, &vip)))
         .chain(instances.map(|instance| row(table::INSTANCE, &instance)))
+        .chain(stopped_hosts.map(|name| row(table::STOPPED_HOST, name)))
         .chain(rows_of(table::REVOCATION, &mesh.revocations))
         .chain(rows_of(table::KEY_SET, &mesh.key_sets))
         .chain(acme.map(|entry| row(table::ACME_RECORD, &entry.record)))

@@ -11,6 +11,7 @@ use super::{
     AnyObject, ApplyResult, Command, Instance, InstancePort, Kind, Name, ObjectKey, Proposal,
     State,
     command::{DeleteObject, HealthChange, Initialize, PutObject, ReportHealth, WriteObjects},
+    kinds::MtlsPort,
 };
 use std::sync::Arc;
 use xds_api::node::LEVEL;
@@ -26,12 +27,21 @@ pub struct TestLog {
 }
 
 impl TestLog {
-    /// Returns an initialized mesh at the feature level of this version.
+    /// Returns a mesh at the feature level of this version, whose mTLS uses the mesh port.
     pub fn new() -> Self {
         Self::at_level(LEVEL)
     }
 
     pub fn at_level(level: u32) -> Self {
+        Self::initialized(level, MtlsPort::Mesh)
+    }
+
+    /// Returns a mesh as this version founds it, whose mTLS uses the application's ports.
+    pub fn founded() -> Self {
+        Self::initialized(LEVEL, MtlsPort::Application)
+    }
+
+    fn initialized(level: u32, default_port: MtlsPort) -> Self {
         let mut log = Self {
             state: State::default(),
             index: 0,
@@ -43,6 +53,7 @@ impl TestLog {
             trust_domain: "test.mesh".to_owned(),
             incarnation: 7,
             founding_id: String::new(),
+            defaults_to_application_ports: default_port == MtlsPort::Application,
         }))
         .into_result()
         .unwrap();

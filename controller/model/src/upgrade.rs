@@ -15,6 +15,13 @@ pub use unserved::UnservedMesh;
 /// only for a Service or an import with a `trafficDistribution`.
 pub const BALANCING_LEVEL: u32 = 6;
 
+/// The feature level from which retries spare non-idempotent requests, sidecars apply a Service's
+/// `BackendTLSPolicy`, and undeclared ports reject request lines without a version.
+pub const TRAFFIC_DEFAULTS_LEVEL: u32 = 6;
+/// The feature level from which plaintext reaches no application that listens only on loopback, and
+/// the node mode closes the connections that bypass a port's policies.
+pub const PLAINTEXT_BYPASS_LEVEL: u32 = 6;
+
 /// The warning for an object that finalizes the upgrade.
 pub const FINALIZATION_WARNING: &str = "needs a higher feature level, so writing it finalizes the upgrade; the controllers then cannot be rolled back";
 

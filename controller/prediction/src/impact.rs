@@ -106,6 +106,9 @@ pub fn impact(
             "valid tokens are assumed for {assumed} {flows}, because an unchanged verification already requires them"
         )
     }));
+    if traffic.has_hidden_paths {
+        notes.push("paths count as unknown, because they need the permission to tap".to_owned());
+    }
     let silent = traffic.silent_controllers.iter();
     notes.extend(silent.map(|name| format!("{name} did not respond, so its flows may be missing")));
     let restarted = traffic.restarted_controllers.iter();

@@ -105,9 +105,13 @@ fn add_service(mesh: &Mesh, service: &Name, found: &mut Scopes) {
         }
         if let Some(policy) = mesh.service_tls_policy(service, port) {
             let name = Name::new(&*policy.metadata.namespace, &*policy.metadata.name);
+            let clients = match mesh.sidecar_tls_policy(service, port) {
+                Some(_) => "gateways and unmeshed endpoints",
+                None => "gateways",
+            };
             found.add(
                 Cause::new(Kind::BackendTlsPolicy, &name),
-                &format!("{scope}, for gateways"),
+                &format!("{scope}, for {clients}"),
             );
         }
         add_servers(&mut configs, (service, port), found);

@@ -144,6 +144,7 @@ impl Call {
             }
         }
         let (totals, subject) = match (same.count, &self.request) {
+            (0, _) if traffic.has_hidden_paths => (others, "calls of any path"),
             (0, _) => (others, "other calls"),
             (_, Some(_)) => (same, "such requests"),
             (_, None) => (same, "such connections"),

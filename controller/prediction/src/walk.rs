@@ -8,6 +8,7 @@ mod support;
 mod authorization;
 mod access;
 mod differences;
+mod connection_auth;
 mod server;
 mod backend;
 mod settings;
@@ -73,8 +74,10 @@ struct Sender {
 /// What a sender does for a Service that has a `BackendTLSPolicy`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum BackendTls {
-    /// A sidecar ignores the policy, and so does a listener that only relays connections.
+    /// A gateway's listener that only relays connections, or a client without a proxy.
     Never,
+    /// A sidecar applies it only to the requests for unmeshed endpoints.
+    ForUnmeshed,
     Originates,
     Fails,
 }
@@ -116,9 +119,12 @@ impl Walk<'_, '_> {
         let view = view.unwrap_or_default();
         Sender {
             mesh: self.configs.mesh(view),
+            backend_tls: match client.proxy {
+                MeshMode::None => BackendTls::Never,
+                _ => BackendTls::ForUnmeshed,
+            },
             client,
             view,
-            backend_tls: BackendTls::Never,
             is_gateway: false,
         }
     }

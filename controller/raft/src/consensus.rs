@@ -32,15 +32,22 @@ impl LeaderConsensus for Raft {
         })
     }
 
-    fn finalize_upgrade(&self, author: String) -> BoxFuture<'static, Result<u32, FinalizeError>> {
+    fn finalize_implicitly(
+        &self,
+        author: String,
+    ) -> BoxFuture<'static, Result<u32, FinalizeError>> {
         let raft = self.clone();
-        Box::pin(async move { Self::finalize_upgrade(&raft, &author).await })
+        Box::pin(async move { Self::finalize_implicitly(&raft, &author).await })
     }
 }
 
 impl Consensus for Raft {
     fn state(&self) -> watch::Receiver<Arc<State>> {
         self.state()
+    }
+
+    fn pending_changes(&self) -> Option<usize> {
+        self.count_all_changes()
     }
 
     fn leader_watch(&self) -> watch::Receiver<bool> {

@@ -41,6 +41,7 @@ use controller_store::{StoreError, upgrade_marker};
 use share_table::ShareTable;
 
 use self::core::{RaftNode, Stores};
+use membership::rollback_window::PendingChanges;
 use propose::{QUEUE_CAPACITY, QueuedProposal};
 use recovery::match_index::MatchIndexes;
 use transport::network::{LocalIdentity, Network, PeerConnections};
@@ -128,8 +129,12 @@ struct Inner {
     is_catching_up: watch::Sender<bool>,
     match_indexes: MatchIndexes,
 
-    /// Since when all controllers have supported a higher feature level, in Unix seconds.
+    /// The start of the rollback window, in Unix seconds.
     upgraded_at: watch::Sender<Option<i64>>,
+    /// The latest count, while the upgrade can be finalized.
+    pending_changes: watch::Sender<Option<PendingChanges>>,
+    /// The further pending changes, which only the reports of proxies show. `None` while unknown.
+    reported_changes: watch::Sender<Option<usize>>,
     /// Serializes member removals, because each one counts the remaining members.
     removal_lock: tokio::sync::Mutex<()>,
 }
@@ -164,6 +169,8 @@ impl Raft {
         let timing = settings.timing;
         let raft = Self(Arc::new(Inner {
             upgraded_at: watch::Sender::new(upgrade_marker::read(&directory, LEVEL)),
+            pending_changes: watch::Sender::default(),
+            reported_changes: watch::Sender::new(Some(0)),
             settings,
             directory,
             connections: PeerConnections::new(tls.client.clone(), runtime.handle().clone(), timing),

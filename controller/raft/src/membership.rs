@@ -6,4 +6,5 @@ pub(super) mod static_members;
 pub(super) mod replacement;
 pub(super) mod decommission;
 pub(super) mod feature_level;
+pub(super) mod rollback_window;
 mod unserved;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use openraft::{Config, SnapshotPolicy};
 
 use super::RaftError;
+use controller_model::Mesh;
 use controller_store::StoreError;
 use controller_store::log::{LogEngine, LogOptions, OnFailure, SEGMENT_BYTES, SegmentLog};
 
@@ -130,6 +131,8 @@ pub struct RaftSettings {
     pub timing: Timing,
     /// Returns the current time in Unix milliseconds.
     pub clock: fn() -> u64,
+    /// Counts the changes to traffic that finalizing the upgrade would make. It may take long.
+    pub count_pending_changes: fn(&Mesh) -> usize,
     pub open_log: OpenLog,
     /// Called on the first failed write or sync, and on any other error that is fatal to Raft.
     pub on_failure: OnFailure,

@@ -51,6 +51,7 @@ pub fn settings(name: &str, cluster: &str, expect: u32, peers: Vec<String>) -> R
         segment_bytes: 1 << 20,
         timing: Timing::default(),
         clock: controller_core::util::clock::system_millis,
+        count_pending_changes: |_| 0,
         open_log: OpenLog::segments(),
         on_failure: OnFailure(Arc::new(|error| {
             eprintln!("raft failed: {}", error.full_text())

@@ -16,5 +16,6 @@ mod recovery;
 mod released_logs;
 mod replay;
 mod restarts;
+mod rollback_window;
 mod settings;
 mod snapshots;

@@ -16,7 +16,7 @@ pub enum Code {
     Foreign,
     /// Some clients do not support the object, or cannot enforce it.
     Unsupported,
-    /// The edit of the object itself matches or admits more requests than it seems to.
+    /// The edit matches or admits more requests than it seems to.
     Opened,
     /// A route, a failover or an export leads traffic past a policy.
     Bypassed,

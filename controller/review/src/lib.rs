@@ -9,8 +9,12 @@
 
 mod finding;
 mod change;
+mod opaque;
+mod plaintext;
 mod written;
 mod diversions;
+mod versions;
+mod extensions;
 mod access;
 mod detachment;
 mod gaps;
@@ -19,8 +23,10 @@ mod standing;
 use change::Change;
 pub use controller_capabilities::OVERLOAD_WARNING;
 use controller_model::{AnyObject, Mesh};
+pub use extensions::{EXTENSION_CHANGE, extension_changes};
 pub use finding::{Code, Finding, HIDDEN_POLICY_WARNING, Severity};
 pub use gaps::GapReview;
+pub use plaintext::{PLAINTEXT_CHANGE, plaintext_changes};
 pub use standing::standing;
 
 /// The result of a [`review`].
@@ -44,6 +50,7 @@ impl Change<'_> {
     fn review(&self) -> Review {
         let mut findings = written::find(self);
         findings.extend(diversions::find(self));
+        findings.extend(extensions::find(self));
         findings.extend(detachment::find(self));
         findings.extend(access::find(self));
         Review {

@@ -10,15 +10,15 @@ use controller_capabilities::Dependents;
 use controller_model::testing::random::for_random_changes;
 use controller_model::{Kind, manifest};
 
-const SHOP: &str = "rules: [{from: [{namespaces: [shop]}]}]";
-const WEB: &str = "targetRef: {name: web}";
+pub(crate) const SHOP: &str = "rules: [{from: [{namespaces: [shop]}]}]";
+pub(crate) const WEB: &str = "targetRef: {name: web}";
 const BLUE: &str = "selector: {matchLabels: {app: blue}}";
 
-fn allow(fields: &[&str]) -> String {
+pub(crate) fn allow(fields: &[&str]) -> String {
     object(Kind::AuthorizationPolicy, "p", &fields.join(", "))
 }
 
-fn deny_by_default() -> String {
+pub(crate) fn deny_by_default() -> String {
     object(
         Kind::MeshSettings,
         "maille-system/default",
@@ -27,7 +27,7 @@ fn deny_by_default() -> String {
 }
 
 #[track_caller]
-fn check(objects: &[&str], edit: &str, expected: &[(Code, &str)]) {
+pub(crate) fn check(objects: &[&str], edit: &str, expected: &[(Code, &str)]) {
     let before = mesh(objects);
     let written = Vec::from_iter(
         manifest::read([("edit.yaml", edit)])
@@ -94,7 +94,7 @@ fn the_dependents_of_an_edit_are_those_of_its_own_application() {
             object(
                 Kind::AuthorizationPolicy,
                 name,
-                &format!("targetRef: {{name: {name}}}, routedBackends: Enforce, {SHOP}"),
+                &format!("targetRef: {{name: {name}}}, {SHOP}"),
             ),
         ]
     };
@@ -205,10 +205,11 @@ fn a_port_that_is_closed_to_everyone_loses_no_protection() {
 #[test]
 fn check_fails_for_a_denying_canary_and_a_target_without_a_proxy() {
     let next = web("green").replace("name: web", "name: next");
+    // The route of another namespace extends no policy.
     let canary = route(
-        "r",
-        OF_WEB,
-        &["backendRefs: [{name: web, port: 80}, {name: next, port: 80}]"],
+        "desk/r",
+        "parentRefs: [{kind: Service, name: web, namespace: shop}]",
+        &["backendRefs: [{name: next, namespace: shop, port: 80}]"],
     );
     let bare = object(
         Kind::Workload,
@@ -216,19 +217,11 @@ fn check_fails_for_a_denying_canary_and_a_target_without_a_proxy() {
         "addresses: [10.0.0.9]",
     );
     let base = next + &deny_by_default() + &allow(&[WEB, SHOP]);
-    check(
-        &[&base],
-        &canary,
-        &[(
-            Code::Closed,
-            "Service shop/next, which denies it; set `routedBackends: Enforce`",
-        )],
-    );
     for (fault, code, remedy) in [
         (
             canary,
             Code::Closed,
-            allow(&[WEB, SHOP, "routedBackends: Enforce"]),
+            allow(&["targetRef: {name: next}", SHOP]).replace("name: p", "name: q"),
         ),
         (
             bare.clone(),

@@ -2,11 +2,13 @@
 
 use crate::change::Change;
 use crate::finding::{Code, Finding};
+use crate::{opaque, plaintext};
 use controller_capabilities::servers::{Server, equivalence};
 use controller_capabilities::{
     Audience, new_exports, newly_closed_exports, resumed_roots, weakened_settings,
 };
 use controller_model::kinds::authorization_policy::MATCHES_EVERY_CLIENT;
+use controller_model::kinds::workload::PLAINTEXT_FALLBACK_LABEL;
 use controller_model::policies::protective::is_protective;
 use controller_model::policies::server_policy::ServerPolicy;
 use controller_model::{AnyObject, Mesh};
@@ -23,6 +25,10 @@ pub(crate) fn find(change: &Change<'_>) -> Vec<Finding> {
         opened.extend(resumed_roots(change.meshes(), object));
         opened.extend(emptied_sources(change.before, object));
         opened.extend(ended_enforcement(change, object));
+        let mut closed = newly_closed_exports(change.meshes(), object);
+        closed.extend(unused_addresses(change.after, object));
+        closed.extend(opaque::warning(change.after, object));
+        closed.extend(plaintext::warning(change.meshes(), object));
         let key = object.key();
         for (code, problems) in [
             (Code::Ineffective, audience.faults(object, true)),
@@ -33,7 +39,7 @@ pub(crate) fn find(change: &Change<'_>) -> Vec<Finding> {
             ),
             (Code::Unsupported, audience.differences(object)),
             (Code::Opened, opened),
-            (Code::Closed, newly_closed_exports(change.meshes(), object)),
+            (Code::Closed, closed),
         ] {
             findings.extend(
                 problems
@@ -43,6 +49,24 @@ pub(crate) fn find(change: &Change<'_>) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Finds a `Workload` whose addresses get no traffic, while its sidecar is not running.
+fn unused_addresses(after: &Mesh, object: &AnyObject) -> Option<Problem> {
+    let AnyObject::Workload(workload) = object else {
+        return None;
+    };
+    let name = object.key().name;
+    let is_unused = !workload.spec.addresses.is_empty()
+        && after.instance(&name).is_none()
+        && after.plaintext_addresses(&name).is_empty();
+    is_unused.then(|| {
+        let text = format!(
+            "its sidecar is not running, so clients do not call these addresses; start the sidecar, \
+             or allow plaintext with the label `{PLAINTEXT_FALLBACK_LABEL}: \"true\"`"
+        );
+        ("spec.addresses".to_owned(), text)
+    })
 }
 
 /// Finds a rule that has lost its last client. kubectl drops a `from:` without entries, so only the

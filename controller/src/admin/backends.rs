@@ -58,7 +58,7 @@ pub(crate) trait ClusterBackend: Debug + Send + Sync + 'static {
     fn unwatched_resources(&self) -> Vec<String> {
         Vec::new()
     }
-    /// Returns the setting `backupMaxAge` in seconds, or 0.
+    /// Returns the setting `backupMaxAge` in seconds.
     fn backup_max_age(&self) -> u64 {
         0
     }

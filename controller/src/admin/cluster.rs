@@ -15,7 +15,7 @@ use xds_api::node::LEVEL;
 
 use super::Principal;
 use super::backends::{ChunkStream, ClusterBackend};
-use controller_core::consensus::FinalizeError;
+use controller_core::consensus::{Consensus, FinalizeError};
 use controller_core::identity::rekey;
 use controller_k8s::K8sSyncMetrics;
 use controller_model::State;
@@ -62,6 +62,7 @@ impl ClusterBackend for RaftClusterBackend {
     async fn status(&self) -> Result<(StatusResponse, Arc<State>), Status> {
         let (view, state) = self.read_local().await?;
         let raft = self.raft.status();
+        let pending_changes = self.raft.pending_changes();
         let status = StatusResponse {
             state: Some(view),
             cluster_id: state.cluster_id().to_owned(),
@@ -82,6 +83,7 @@ impl ClusterBackend for RaftClusterBackend {
                 older_controllers: state.older_controllers(),
                 held: state.is_level_held(),
                 finalizes_at: self.raft.rollback_deadline(&state).unwrap_or(0),
+                pending_changes: pending_changes.map(|it| it.try_into().unwrap_or(u32::MAX)),
             }),
             ..StatusResponse::default()
         };

@@ -8,6 +8,7 @@ use xds_api::maille::v1 as api;
 use xds_api::node::ENFORCEMENT_HEADER;
 use xds_api::port_set::PortSet;
 
+use super::hosts::Hosts;
 use super::usage::RecentCalls;
 use super::{Principal, finalization, view};
 use controller_capabilities::{LimitedProxies, can_have_gaps, may_have_gaps, unaccepted_bundle};
@@ -55,6 +56,11 @@ pub(super) fn list(
             viewer,
         ));
     }
+    let hosts = Hosts::new(mesh, &streams.proxies, is_visible);
+    // A host that redirects its egress may have told only a silent controller.
+    if streams.silent_controllers.is_empty() {
+        gaps.extend(hosts.egress_gap());
+    }
     gaps.sort_by_key(|gap| !gap.denies);
     gaps.truncate(MAX_LISTED);
     let excluded = excluded.without_proxies(mesh);
@@ -63,7 +69,11 @@ pub(super) fn list(
         let is_foreign = excluded.contains(namespace) && calls.is_unused_route(mesh, key);
         key.kind().is_cluster_scoped() || (is_visible(namespace) && !is_foreign)
     });
-    let (bypasses, others) = policy_findings(mesh, viewer, is_visible);
+    let (mut bypasses, others) = policy_findings(mesh, viewer, is_visible);
+    bypasses.messages.splice(..0, hosts.bypass());
+    bypasses.messages.truncate(MAX_LISTED);
+    let mut changes = finalization::list(mesh, is_visible);
+    hosts.add_changes(&mut changes);
     faults.extend(others.into_iter().chain(bundle_faults(state)));
     faults.sort_by_key(|fault| !fault.fails_traffic);
     faults.truncate(MAX_LISTED);
@@ -71,7 +81,7 @@ pub(super) fn list(
         gaps,
         faults,
         bypasses: Some(bypasses),
-        finalization: Some(finalization::list(mesh, is_visible)),
+        finalization: Some(changes),
         open_hosts: Some(open_hosts(mesh, is_visible)),
         silent_controllers: streams.silent_controllers,
     }
@@ -88,11 +98,12 @@ fn open_hosts(mesh: &Mesh, is_visible: &dyn Fn(&str) -> bool) -> api::OpenHosts 
             && is_visible(&host.name.namespace)
             && served_gateway(mesh, &host.name.namespace, &host.identity).is_none()
             && mesh.closed_on_mesh_port(host) != PortSet::all()
+            && needs_mesh_port(mesh, host)
             && allow_policies(mesh, &host.name, None).is_empty()
     };
     let settings = mesh
         .settings()
-        .map(|it| it.object.spec.default_authorization);
+        .and_then(|it| it.object.spec.default_authorization);
     let all = mesh.instances().values().map(|entry| &entry.instance);
     let open = all
         .filter(|_| settings != Some(DefaultAuthorization::Deny))
@@ -103,6 +114,17 @@ fn open_hosts(mesh: &Mesh, is_visible: &dyn Fn(&str) -> bool) -> api::OpenHosts 
             .map(|it| it.name.to_string())
             .collect(),
     }
+}
+
+/// Returns whether some clients dial a host's mesh port, so that its firewall must allow that port.
+fn needs_mesh_port(mesh: &Mesh, host: &Instance) -> bool {
+    let closed = mesh.closed_on_mesh_port(host);
+    let mut ports = host
+        .ports
+        .iter()
+        .filter_map(|it| u16::try_from(it.port).ok());
+    let is_exported = |service: &Name| mesh.exported_spec(service).is_some();
+    ports.any(|port| !closed.contains(port)) || mesh.services_of(&host.name).iter().any(is_exported)
 }
 
 /// Lists the Peerings whose roots applications may trust for every identity.

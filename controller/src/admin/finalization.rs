@@ -2,28 +2,60 @@
 //! `finalization` and for `maille upgrade finalize`. Pure.
 
 use xds_api::maille::v1 as api;
+use xds_api::node::LEVEL;
 
 use controller_model::Mesh;
-use controller_model::upgrade::BALANCING_LEVEL;
-use controller_xds::{balancer_changes, locality_changes};
+use controller_review::{EXTENSION_CHANGE, PLAINTEXT_CHANGE, extension_changes, plaintext_changes};
+use controller_xds::{
+    LOGIN_CHANGE, backend_tls_changes, balancer_changes, locality_changes, login_changes,
+    retry_changes,
+};
 
-/// The limit on the objects of each change. A response lists at most 500.
+/// The limit on the objects of each change.
 const MAX_OBJECTS: usize = 250;
 
 const BALANCER: &str = "the default balancer becomes roundRobin; to keep peakEwma, name it as the \
     balancer's `type`";
 const LOCALITY: &str = "Envoy and proxyless gRPC stop preferring their zone, like upgraded \
     sidecars on hosts; to keep that preference, set `trafficDistribution: PreferSameZone`";
+const PLAINTEXT_FALLBACK: &str = "clients no longer call its `addresses` in plaintext while its \
+    sidecar is stopped; to keep that, set its label `maille.dev/plaintext-fallback` to \"true\", \
+    or else to \"false\"";
+const RETRIES: &str = "retries stop repeating a POST, a PATCH or a gRPC call that a server may \
+    have processed, except for a listed gRPC status; to keep that, set its label \
+    `maille.dev/retry-methods` to `all`, or else to `idempotent`";
+const VERSIONLESS: &str = "on an HTTP port without `appProtocol`, sidecars begin to reject request \
+    lines without an HTTP version, such as a health check's bare `GET /`; give such checks a \
+    version, and declare the port's `appProtocol`";
+const BACKEND_TLS: &str = "sidecars begin to send HTTP requests over TLS to the unmeshed \
+    endpoints of every port of the Service; name the ports that expect TLS in `sectionName`, or \
+    remove the target to keep plaintext";
+
+/// Counts the changes to the traffic of all namespaces. Any of them blocks automatic finalization.
+pub(crate) fn count(mesh: &Mesh) -> usize {
+    let found = list(mesh, &|_| true);
+    found.changes.len() + found.omitted as usize
+}
 
 /// Lists the changes to the traffic of the visible namespaces.
 pub(super) fn list(mesh: &Mesh, is_visible: &dyn Fn(&str) -> bool) -> api::FinalizationChanges {
     let mut found = api::FinalizationChanges::default();
-    if mesh.level() >= BALANCING_LEVEL {
+    if mesh.level() >= LEVEL {
         return found;
     }
     for (message, objects) in [
         (BALANCER, balancer_changes(mesh, is_visible)),
         (LOCALITY, locality_changes(mesh, is_visible)),
+        (RETRIES, retry_changes(mesh, is_visible)),
+        (VERSIONLESS, mesh.versionless_changes(is_visible)),
+        (BACKEND_TLS, backend_tls_changes(mesh, is_visible)),
+        (EXTENSION_CHANGE, extension_changes(mesh, is_visible)),
+        (PLAINTEXT_CHANGE, plaintext_changes(mesh, is_visible)),
+        (LOGIN_CHANGE, login_changes(mesh, is_visible)),
+        (
+            PLAINTEXT_FALLBACK,
+            mesh.plaintext_fallback_changes(is_visible),
+        ),
     ] {
         for object in objects.iter().take(MAX_OBJECTS) {
             found.changes.push(api::FinalizationChange {

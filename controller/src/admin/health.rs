@@ -65,6 +65,7 @@ impl HealthHandler {
             backup: Some(BackupStatus {
                 last_at: state.last_backup(),
                 max_age_seconds: self.cluster.backup_max_age(),
+                founded_at: state.mesh().incarnation(),
             }),
         })
     }

@@ -6,6 +6,7 @@ pub(super) mod documents;
 pub(super) mod hypothesis;
 pub(super) mod mixed_files;
 pub(super) mod ownership;
+mod preconditions;
 mod privileges;
 pub(super) mod rollouts;
 pub(super) mod secrets;
@@ -115,9 +116,12 @@ impl MeshObjects {
         plan.authorize(principal).await?;
         let local = self.consensus.state().borrow().clone();
         plan.authorize_effects(principal, &local).await?;
+        plan.reject_omissions(&*self.consensus).await?;
+        plan.require_check_paths(local.mesh())?;
         let mut handovers = Vec::new();
         let applied = if dry_run {
             let state = self.consensus.read().await?;
+            plan.reject_finalization(&*self.consensus, &state).await?;
             // Nothing takes effect, so report the index at which it was evaluated.
             ApplyResult {
                 index: state.mesh().index(),

@@ -90,7 +90,8 @@ impl PredictionHandler {
         call: &Call,
     ) -> Result<Option<api::WhyStep>, Status> {
         let visibility = principal.scoped_to(VIEW_LOADS).await?.visibility();
-        let traffic = self.traffic.traffic(call.traffic_request(), visibility);
+        let request = call.traffic_request();
+        let traffic = super::traffic::query(&*self.traffic, principal, visibility, request);
         Ok(call.recent_failures(&traffic.await?))
     }
 
@@ -125,7 +126,8 @@ impl PredictionHandler {
         let evaluate = async {
             let visibility = principal.scoped_to(VIEW_LOADS).await?.visibility();
             let request = controller_prediction::traffic_request(window_seconds);
-            let traffic = self.traffic.traffic(request, visibility).await?;
+            let traffic =
+                super::traffic::query(&*self.traffic, principal, visibility, request).await?;
             let viewer = principal.scoped_to(VIEW_PROXIES).await?;
             let compare = move |context: &Context<'_>| {
                 controller_prediction::impact(meshes.each_ref(), context, &traffic)

@@ -326,8 +326,7 @@ impl Principal {
     pub(super) fn visibility(&self) -> Visibility {
         match &self.authorizer {
             Authorizer::Grant(grant) => Visibility(grant.namespaces.clone()),
-            // Not a valid name, whereas an empty list would mean all namespaces.
-            Authorizer::Rbac(_) => Visibility(vec!["-".to_owned()]),
+            Authorizer::Rbac(_) => Visibility::none(),
         }
     }
 

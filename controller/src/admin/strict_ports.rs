@@ -44,7 +44,7 @@ fn any_strict(mesh: &Mesh) -> bool {
         let mtls = &settings.object.spec.mtls;
         let modes = mtls.overrides.iter().map(|entry| entry.mode);
         modes
-            .chain([mtls.mode])
+            .chain(mtls.mode)
             .any(|entry| entry == MtlsMode::Strict)
     })
 }

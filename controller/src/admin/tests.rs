@@ -31,7 +31,7 @@ use controller_core::identity::{
 use controller_core::security::peer_ca::{K8sRbac, Kek};
 use controller_core::security::pki::{CertificateInfo, P256Key, Validity};
 use controller_core::security::tls::Caller;
-use controller_core::traffic::Visibility;
+use controller_core::traffic::{TrafficAccess, Visibility};
 use controller_core::util::supervise::Supervisor;
 use controller_model::{Command, State};
 use controller_xds::NodeFilter;
@@ -165,7 +165,11 @@ impl ClientsBackend for StubBackend {
 
 #[async_trait]
 impl TrafficBackend for StubBackend {
-    async fn traffic(&self, _: TrafficRequest, _: Visibility) -> Result<TrafficResponse, Status> {
+    async fn traffic(
+        &self,
+        _: TrafficRequest,
+        _: TrafficAccess,
+    ) -> Result<TrafficResponse, Status> {
         not_implemented()
     }
     fn tap(&self, _: TapRequest, _: Visibility) -> Result<BoxStream<'static, TapResponse>, Status> {

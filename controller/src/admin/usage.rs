@@ -8,7 +8,7 @@ use xds_api::maille::v1::TrafficRequest;
 use xds_api::maille::v1::traffic_request::{Dimension, Perspective};
 
 use crate::fleet::TrafficBackend;
-use controller_core::traffic::Visibility;
+use controller_core::traffic::TrafficAccess;
 use controller_model::kinds::route::{ParentKind, ParentRef};
 use controller_model::{Mesh, Name, ObjectKey};
 
@@ -31,7 +31,7 @@ impl RecentCalls {
             group_by: vec![Dimension::Service.into()],
             ..TrafficRequest::default()
         };
-        let all_namespaces = Visibility(Vec::new());
+        let all_namespaces = TrafficAccess::all();
         let response = traffic.traffic(request, all_namespaces).await;
         let response = response.inspect_err(|status| debug!(%status, "cannot list recent calls"));
         let mut calls = Self::default();

@@ -281,10 +281,8 @@ fn workload_view(mesh: &Mesh, name: &Name) -> ObjectView {
     let addresses: Vec<String> = match instance {
         Some(instance) => instance.addresses.clone(),
         None => mesh
-            .workloads()
-            .get(name)
-            .into_iter()
-            .flat_map(|entry| &entry.object.spec.addresses)
+            .plaintext_addresses(name)
+            .iter()
             .map(ToString::to_string)
             .collect(),
     };

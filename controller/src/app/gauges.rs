@@ -90,7 +90,7 @@ impl Collector for BackupGauges {
         let last_at = self.raft.state().borrow().last_backup();
         let help = "Time of the last complete backup, in Unix seconds, or 0";
         gauge(out, "backup_timestamp_seconds", help, last_at)?;
-        let help = "Age at which the last backup is overdue, or 0 if no backups are expected";
+        let help = "Age at which the last backup is overdue";
         gauge(out, "backup_max_age_seconds", help, self.max_age_seconds)
     }
 }

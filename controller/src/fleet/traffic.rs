@@ -14,7 +14,7 @@ use xds_api::maille::v1::{
 
 use super::{ClusterClients, fan_out};
 use controller_core::identity::now;
-use controller_core::traffic::{TrafficTotals, Visibility, validate_request};
+use controller_core::traffic::{TrafficAccess, TrafficTotals, Visibility, validate_request};
 use controller_raft::PeerLink;
 
 /// Timeout for a peer's part of a query. The longest window of a large mesh takes under a second.
@@ -29,7 +29,7 @@ pub(crate) trait TrafficBackend: Debug + Send + Sync + 'static {
     async fn traffic(
         &self,
         request: TrafficRequest,
-        visibility: Visibility,
+        access: TrafficAccess,
     ) -> Result<TrafficResponse, Status>;
     /// Taps the proxies of all controllers, until the stream is dropped.
     fn tap(
@@ -44,7 +44,7 @@ impl TrafficBackend for ClusterClients {
     async fn traffic(
         &self,
         request: TrafficRequest,
-        visibility: Visibility,
+        access: TrafficAccess,
     ) -> Result<TrafficResponse, Status> {
         let (request, interval) = (validate_request(request)?, self.local.traffic.interval());
         let mut totals = TrafficTotals::new(&request, interval);
@@ -52,7 +52,8 @@ impl TrafficBackend for ClusterClients {
         let mut query = TrafficHereRequest {
             timeline_end: timeline_end(now(), interval, step),
             request: Some(request),
-            namespaces: visibility.0,
+            namespaces: access.traffic.0,
+            path_namespaces: access.paths.0,
             ..TrafficHereRequest::default()
         };
         let responses = self.query_members(&query, |_| true, &mut totals).await?;

@@ -18,11 +18,13 @@ use super::ladder::{self, Move};
 use super::peers::Wait;
 use super::port_order::PortProgress;
 use super::service::NodeService;
+use crate::port_protection::protected_ports;
 use controller_admission::{InjectionContext, NodePlan};
 use controller_core::identity::{ServiceAccount, now};
 use controller_k8s::PodObject;
 use controller_model::kinds::MtlsPort;
 use controller_model::kinds::mesh_settings::VipRange;
+use controller_model::upgrade::PLAINTEXT_BYPASS_LEVEL;
 use controller_model::{Name, State};
 
 /// An event's note has at most 1,024 bytes.
@@ -184,7 +186,24 @@ impl TrackedPod {
             close_plaintext: self
                 .annotation(CLOSE_ANNOTATION)
                 .is_some_and(|it| it == "true"),
+            protected_ports: self.ports_to_close(pass),
         }))
+    }
+
+    /// Returns the ports on which the daemon closes the connections that predate the enrolment.
+    fn ports_to_close(&self, pass: Pass<'_>) -> Option<String> {
+        let mesh = pass.state.mesh();
+        if mesh.level() < PLAINTEXT_BYPASS_LEVEL {
+            return None;
+        }
+        // Few pods have such connections, and the others need no evaluation in every pass.
+        let status = self.status(pass);
+        let has_plaintext = status.is_some_and(|it| it.plaintext_connections > 0);
+        if has_plaintext && self.label() == Some(Enrolment::Enrolled) {
+            Some(protected_ports(mesh, &self.name()).to_string())
+        } else {
+            Some(String::new())
+        }
     }
 
     /// Moves the pod to its next step if that is due, and records its status.

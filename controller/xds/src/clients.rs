@@ -10,7 +10,7 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use futures_util::task::AtomicWaker;
-use xds_api::maille::v1::Proxy;
+use xds_api::maille::v1::{HostReport, Proxy};
 use xds_api::redirection::RedirectionFault;
 
 use super::cache::MeshSnapshot;
@@ -49,6 +49,8 @@ pub(crate) struct ClientInfo {
     pub(crate) certificate_not_after: i64,
     /// A client opens a new stream when this changes.
     pub(crate) redirection_fault: Option<RedirectionFault>,
+    /// Likewise.
+    pub(crate) host: Option<HostReport>,
 }
 
 /// The mutable state of a stream.
@@ -265,12 +267,13 @@ impl ClientRegistry {
         selected.cloned().collect()
     }
 
-    /// Returns the clients that cannot enforce every policy, sorted by node.
+    /// Returns the clients that cannot enforce every policy or have a report, sorted by node.
     pub(crate) fn limited_proxies(&self) -> Vec<Proxy> {
         let mut records = self.snapshot();
         records.retain(|record| {
             let client = &record.client;
-            LimitedClient::classify(&client.agent, &client.version, client.max_level).is_some()
+            let limited = LimitedClient::classify(&client.agent, &client.version, client.max_level);
+            limited.is_some() || client.host.is_some()
         });
         self.describe(&records)
     }
@@ -308,6 +311,7 @@ impl ClientRegistry {
             max_level: client.max_level,
             // The admin API sets it from the mesh.
             is_node_proxy: false,
+            host: client.host.clone(),
             redirection_fault: (client.redirection_fault)
                 .map_or("", RedirectionFault::name)
                 .to_owned(),
@@ -463,6 +467,7 @@ mod tests {
             spiffe_id: String::new(),
             certificate_not_after: 0,
             redirection_fault: None,
+            host: None,
         };
         (registry.register(client, drain.clone()), drain)
     }

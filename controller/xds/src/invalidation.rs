@@ -3,6 +3,7 @@
 
 mod key;
 mod change_set;
+mod backend_tls;
 mod gateways;
 mod peering;
 mod rate_limits;
@@ -174,6 +175,7 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
     }
     add_services(&meshes, changed, routed, &mut keys);
     rate_limits::add_workloads(&meshes, &mut keys);
+    backend_tls::add_clusters(&meshes, &mut keys);
     peering::add_import_endpoints(&meshes, &mut keys);
     // Envoy's egress listeners and routes combine the routes of several external services.
     let is_external = |key: &InvalidationKey| match key {

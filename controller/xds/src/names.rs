@@ -198,26 +198,36 @@ pub(crate) fn owner(kind: TypeUrl, name: &str) -> Option<Name> {
     }
 }
 
-/// `app/<namespace>/<workload>:<port>`: the cluster of an Envoy's local application.
+/// `app/<namespace>/<workload>:<port>[/clear]`: the cluster of an Envoy's local application.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AppClusterName {
     pub(crate) workload: Name,
     pub(crate) port: u16,
+    /// Whether this is a host's cluster for plaintext clients, which does not lead to loopback.
+    pub(crate) is_plaintext: bool,
 }
 
 impl AppClusterName {
+    const PLAINTEXT_SUFFIX: &str = "/clear";
+
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let port = ServicePortRef::parse(text.strip_prefix("app/")?)?;
+        let plaintext = text.strip_suffix(Self::PLAINTEXT_SUFFIX);
+        let port = ServicePortRef::parse(plaintext.unwrap_or(text).strip_prefix("app/")?)?;
         Some(Self {
             workload: port.service,
             port: port.port,
+            is_plaintext: plaintext.is_some(),
         })
     }
 }
 
 impl fmt::Display for AppClusterName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "app/{}:{}", self.workload, self.port)
+        write!(f, "app/{}:{}", self.workload, self.port)?;
+        if self.is_plaintext {
+            f.write_str(Self::PLAINTEXT_SUFFIX)?;
+        }
+        Ok(())
     }
 }
 

@@ -31,6 +31,9 @@ use controller_model::{Mesh, Name};
 
 pub use authz::revoked::revoked_peers;
 pub use authz::rules::{allow_policies, rule_number};
+pub use route::connection_auth::{
+    LOGIN_CHANGE, LOGIN_HEADERS, is_login, login_changes, rejects_logins,
+};
 pub(super) use route::filter::envoy_filters_in_use;
 pub use route::server_side::ranked_matches;
 pub(crate) use upstream::locality::{is_node_local, relevant_location, workload_location};
@@ -40,9 +43,9 @@ pub use upstream::readiness::retain_eligible;
 pub use workload::gateway::gateway_identity;
 pub use workload::gateway::served_gateway;
 pub use workload::identity;
-pub use workload::mtls_at;
 pub use workload::protection::protection;
 pub(crate) use workload::trace::WorkloadTracing;
+pub use workload::{configured_mtls, mtls_at};
 
 /// Translates the named resource for a dialect. Returns `None` if the mesh has no such resource.
 ///

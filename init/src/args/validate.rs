@@ -7,7 +7,10 @@ use xds_api::runtime::resolv_conf;
 use super::{Args, Backend, DnsMode, InterceptionMode, IptablesVariant};
 use crate::{
     error::InitError,
-    plan::{DNS_PORT, Dns, Interception, Mode, ProxyOwner, ProxyPorts, RedirectSettings},
+    plan::{
+        DNS_PORT, Dns, Interception, MANAGEMENT_PORTS, Mode, PortRange, ProxyOwner, ProxyPorts,
+        RedirectSettings,
+    },
 };
 
 /// The proxy's default user ID.
@@ -53,13 +56,15 @@ impl Args {
             virtual_ranges: self.virtual_range.clone(),
             outbound_networks: self.outbound_networks.clone(),
             lacks_ipv4_address: false,
-            inbound: self.inbound_ports.clone(),
+            redirects_outbound: !self.stop,
+            inbound: [self.inbound_ports.clone(), self.listed()].concat(),
+            listed: self.listed(),
             interception: self.assumed_interception(),
             skip_inbound: self.skip_inbound_ports.clone(),
             skip_outbound: self.skip_outbound_ports.clone(),
             skip_destinations: self.skip_destinations.clone(),
             skip_sources: self.skip_sources.clone(),
-            routes: !self.no_routes,
+            routes: !self.no_routes && !self.stop,
             preserve_source: self.preserve_source,
             keep_connections: self.keep_connections,
             probe_ports: self.probe_ports.clone(),
@@ -88,6 +93,29 @@ impl Args {
         warnings
     }
 
+    /// Returns the listed ports that are redirected besides `--inbound-ports`. SSH is not among
+    /// them, so that listing its port does not lock the administrator out.
+    fn listed(&self) -> Vec<PortRange> {
+        if self.interception == InterceptionMode::Redirect || self.preserve_source {
+            return Vec::new();
+        }
+        let proxy_ports = self.proxy_ports().map(|(_, port)| PortRange::single(port));
+        let excluded = [
+            &MANAGEMENT_PORTS[..],
+            &proxy_ports,
+            &self.skip_inbound_ports,
+            &self.inbound_ports,
+        ]
+        .concat();
+        let mut listed = Vec::new();
+        for &port in &self.listed_ports {
+            if !excluded.iter().any(|range| range.contains(port)) {
+                listed.push(PortRange::single(port));
+            }
+        }
+        listed
+    }
+
     /// Returns the interception for a machine on which no proxy listens yet.
     fn assumed_interception(&self) -> Interception {
         let uses_tproxy = match self.interception {
@@ -95,7 +123,7 @@ impl Args {
             InterceptionMode::Tproxy => true,
             InterceptionMode::Redirect => false,
         };
-        if uses_tproxy && !self.inbound_ports.is_empty() {
+        if uses_tproxy && !(self.inbound_ports.is_empty() && self.listed().is_empty()) {
             Interception::Tproxy {
                 nat_interfaces: Vec::new(),
             }
@@ -114,13 +142,18 @@ impl Args {
         }
     }
 
-    fn check_ports(&self, errors: &mut Vec<String>) {
-        let ports = [
+    /// Returns the proxy's ports, each with its flag.
+    fn proxy_ports(&self) -> [(&'static str, u16); 4] {
+        [
             ("--outbound-port", self.outbound_port),
             ("--mesh-port", self.mesh_port),
             ("--metrics-port", self.metrics_port),
             ("--dns-port", self.dns_port),
-        ];
+        ]
+    }
+
+    fn check_ports(&self, errors: &mut Vec<String>) {
+        let ports = self.proxy_ports();
         for (index, (flag, port)) in ports.iter().enumerate() {
             if let Some((other, _)) = ports[..index].iter().find(|(_, taken)| taken == port) {
                 errors.push(format!(
@@ -139,6 +172,9 @@ impl Args {
         match self.mode {
             Mode::Pod if !self.inbound_ports.is_empty() => {
                 errors.push("--inbound-ports requires --mode=host: pod mode redirects all ports except --skip-inbound-ports".to_owned());
+            }
+            Mode::Pod if self.proxy_config.is_some() => {
+                errors.push("--proxy-config requires --mode=host: pod mode redirects all ports except --skip-inbound-ports".to_owned());
             }
             Mode::Pod if !self.outbound_networks.is_empty() => {
                 errors.push("--outbound-networks requires --mode=host: pod mode redirects all networks except --skip-destinations".to_owned());
@@ -329,5 +365,23 @@ mod tests {
                 "fe80::1".parse().unwrap()
             ]
         );
+    }
+
+    #[test]
+    fn listed_ports_are_redirected_except_ssh_and_the_ports_of_the_mesh() {
+        for (options, expected) in [
+            ("", "80,8080"),
+            ("--skip-inbound-ports 70-90", "8080"),
+            ("--interception redirect --inbound-ports 81", "81"),
+            ("--inbound-ports 22,8000-8100", "22,8000:8100,80"),
+        ] {
+            let args = Args {
+                listed_ports: vec![22, 80, 4701, 4743, 4791, 8080],
+                ..parse(&format!("--mode host {options}"))
+            };
+            let inbound = args.settings().unwrap().inbound;
+            let inbound = Vec::from_iter(inbound.iter().map(ToString::to_string));
+            assert_eq!(inbound.join(","), expected, "{options}");
+        }
     }
 }

@@ -11,7 +11,12 @@ use std::{
     thread,
 };
 
-use crate::plan::{Mode, PortRange, RedirectSettings};
+use xds_api::{port_set::PortSet, redirection::RulesScope};
+
+use crate::{
+    args::{Args, Ipv6},
+    plan::{Family, Mode, PortRange, RedirectSettings},
+};
 
 /// An abstract name, so the socket belongs to the network namespace and ends with the process.
 const SOCKET_NAME: &str = "maille-init";
@@ -25,7 +30,7 @@ pub(super) enum Fault {
     Forwarded,
     /// The rules use NAT, which overrides the firewall, and the user has not confirmed that.
     Nat,
-    /// The rules were removed on request.
+    /// The rules, or the outbound ones, were removed on request.
     Stopped,
     /// The rules were lost recently, and are back.
     Restored,
@@ -43,8 +48,7 @@ impl Fault {
     }
 }
 
-/// Sends each client three lines, and closes the connection: the name of the current fault, the
-/// redirected ports, and the exceptions from those.
+/// Sends each client the lines that `xds_api::redirection::STATUS_SOCKET` describes.
 #[derive(Debug)]
 pub(super) struct StatusServer(Arc<Mutex<String>>);
 
@@ -66,19 +70,47 @@ impl StatusServer {
         Ok(Self(shared))
     }
 
-    pub(super) fn set(&self, fault: Option<Fault>, installed: Option<&RedirectSettings>) {
-        // A client in a skipped network reaches the application itself on every port.
-        let installed = installed.filter(|it| it.skip_sources.is_empty());
+    pub(super) fn set(&self, fault: Option<Fault>, installed: Option<(&Args, &RedirectSettings)>) {
+        let scope = installed.map(|(args, settings)| scope(args, settings));
+        let scope = serde_json::to_string(&scope.unwrap_or_default()).unwrap_or_default();
+        // A client in a skipped network, or with IPv6 off, reaches the application on every port.
+        let installed = installed
+            .filter(|(args, _)| args.ipv6 != Ipv6::Off && args.skip_sources.is_empty())
+            .map(|(_, settings)| settings);
         let [redirected, skipped] = installed.map_or_else(Default::default, |it| match it.mode {
             Mode::Pod => [format!("1-{}", u16::MAX), port_list(&it.skip_inbound)],
             Mode::Host => [port_list(&it.inbound), port_list(&it.skip_inbound)],
         });
         let status = format!(
-            "{}\n{redirected}\n{skipped}\n",
+            "{}\n{redirected}\n{skipped}\n{scope}\n",
             fault.map_or("", Fault::name)
         );
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = status;
     }
+}
+
+fn scope(args: &Args, settings: &RedirectSettings) -> RulesScope {
+    let has_all_networks = [Family::V4, Family::V6].into_iter().all(|family| {
+        let mut networks = settings.outbound_networks.iter();
+        networks.any(|network| family.contains(network) && network.prefix_len() == 0)
+    });
+    match settings.mode {
+        Mode::Pod => RulesScope {
+            covered_ports: PortSet::all(),
+            explicit_ports: PortSet::all().without(&port_set(&settings.skip_inbound)),
+            redirects_egress: settings.redirects_outbound,
+        },
+        Mode::Host => RulesScope {
+            covered_ports: port_set(&[&settings.inbound[..], &settings.skip_inbound].concat()),
+            explicit_ports: port_set(&args.inbound_ports)
+                .without(&port_set(&settings.skip_inbound)),
+            redirects_egress: settings.redirects_outbound && has_all_networks,
+        },
+    }
+}
+
+fn port_set(ranges: &[PortRange]) -> PortSet {
+    ranges.iter().flat_map(|it| it.first..=it.last).collect()
 }
 
 fn port_list(ranges: &[PortRange]) -> String {

@@ -11,7 +11,10 @@ use super::{
     host::{APPLICATION, HOST, INTERCEPTED, PROXY},
 };
 
-on_each_backend!(lost_rules_are_restored_with_the_latest_options);
+on_each_backend!(
+    lost_rules_are_restored_with_the_latest_options,
+    a_stop_keeps_only_the_inbound_rules,
+);
 
 /// The watcher needs a second or two, unless other tests saturate the CPUs.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -51,6 +54,41 @@ fn lost_rules_are_restored_with_the_latest_options(backend: Backend) {
     // A new watcher has finished a pass when it has started.
     net.install("--remove");
     net.start_watcher();
+    assert_eq!(net.backends_in_use(), []);
+}
+
+fn a_stop_keeps_only_the_inbound_rules(backend: Backend) {
+    let Some(mut net) = TestNetwork::new() else {
+        return;
+    };
+    let directory = tempfile::tempdir().unwrap();
+    let config = directory.path().join("proxy.yaml");
+    std::fs::write(&config, "workload: {ports: [{port: 8080}]}").unwrap();
+    net.listen_local(&format!("{PROXY} {APPLICATION}"));
+    let options = format!(
+        "--mode=host --watched --dns=all --outbound-networks=0.0.0.0/0,::/0 --proxy-config={} {}",
+        config.display(),
+        backend.option()
+    );
+    net.install(&options);
+    await_rules(&net, &options);
+    check(&INTERCEPTED, |target| net.probe_remote(target));
+
+    // Neither a broken file nor a stop opens the port.
+    for broken in ["workload: [", "workload: {port: [{port: 8080}]}"] {
+        std::fs::write(&config, broken).unwrap();
+        net.install(&options);
+    }
+    net.install("--stop");
+    net.start_watcher();
+    check(&INTERCEPTED, |target| net.probe_remote(target));
+    let rules = net.rules(backend) + &net.routing();
+    for outbound in ["4740", "4753", "240.0.0.0"] {
+        assert!(!rules.contains(outbound), "{outbound} is in {rules}");
+    }
+
+    net.install("--remove");
+    net.install("--stop");
     assert_eq!(net.backends_in_use(), []);
 }
 

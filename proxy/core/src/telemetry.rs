@@ -3,6 +3,7 @@
 pub mod metrics;
 pub mod trace;
 pub mod record;
+mod redact;
 pub mod access_log;
 pub mod traffic;
 pub mod recorder;

@@ -333,7 +333,8 @@ impl<T> BalancerState<T> {
             previous.cluster.connect_timeout == cluster.connect_timeout
                 && previous.cluster.last_connect_timeout == cluster.last_connect_timeout
                 && previous.cluster.external == cluster.external
-                && previous.cluster.gateway_tls == cluster.gateway_tls
+                && previous.cluster.backend_tls == cluster.backend_tls
+                && previous.cluster.sidecars_originate_tls == cluster.sidecars_originate_tls
                 && previous.cluster.is_http2 == cluster.is_http2
         });
         // The age of the first endpoints is unknown, and most are old.

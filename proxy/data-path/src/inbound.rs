@@ -32,7 +32,7 @@ use proxy_core::util::net;
 use proxy_core::util::net::Dialer;
 use proxy_rules::jwt::KeyRefreshQueue;
 use proxy_rules::policy::PeerIdentity;
-use proxy_rules::snapshot::Locality;
+use proxy_rules::snapshot::{InboundResource, Locality};
 use proxy_wire::http::HttpClient;
 use proxy_wire::tcp::Stream;
 use std::collections::HashMap;
@@ -42,6 +42,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use xds_api::port_set::PortSet;
 
 /// A local application accepts or refuses at once, unless its backlog is full. The kernel then
 /// drops the SYN, and retransmits it a few times. The client may have no other endpoint.
@@ -56,6 +58,8 @@ const WRONG_PORT: &str = "wrong_port";
 pub struct InboundSettings {
     /// The workload's ports, each with the application's address if that differs from the port.
     pub applications: HashMap<u16, Option<SocketAddr>>,
+    /// The ports that the options of `maille-init` redirect. `None` means all.
+    pub explicit_ports: Option<watch::Receiver<PortSet>>,
     /// The addresses at which peers reach the workload.
     pub addresses: Vec<IpAddr>,
     /// The proxy's own listen addresses, which are never forwarded to.
@@ -83,6 +87,17 @@ enum InboundKind {
     Mesh(ConnectionAddrs),
     /// The connection was redirected from this application address.
     Redirected(SocketAddr),
+}
+
+/// The addresses of a listed port's application that a client may reach.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reach {
+    /// Only the one that it dialled, as without the proxy.
+    Dialled,
+    /// The port's `application`, or else the one that it dialled.
+    Configured,
+    /// Loopback too, if nothing listens on the one that it dialled.
+    Loopback,
 }
 
 /// The client and local addresses of a connection.
@@ -219,21 +234,37 @@ impl Inbound {
         applications.any(|application| application.port() == port)
     }
 
+    /// Returns a client's reach. Applications trust loopback, and bind to it to keep other hosts
+    /// out, so a plaintext client gets there only on the operator's request.
+    fn reach(&self, inbound: &InboundResource, port: u16, peer: Option<&PeerIdentity>) -> Reach {
+        let explicit_ports = self.settings.explicit_ports.as_ref();
+        if peer.is_some() {
+            Reach::Loopback
+        } else if explicit_ports.is_some_and(|ports| !ports.borrow().contains(port)) {
+            // Listing a port redirects it, which must not publish anything.
+            Reach::Dialled
+        } else if inbound.loopback_requires_mtls {
+            Reach::Configured
+        } else {
+            Reach::Loopback
+        }
+    }
+
     /// Returns the client for the application behind `port`, or `None` if that port is not
     /// reachable. With `dedicated_to`, its connections serve only that identity.
     fn application(
         &self,
         port: u16,
         addrs: ConnectionAddrs,
+        reach: Reach,
         dedicated_to: Option<&PeerIdentity>,
     ) -> Option<Arc<HttpClient>> {
         let local = addrs.local;
         let addresses = match self.settings.applications.get(&port) {
-            Some(Some(address)) => vec![*address],
+            Some(Some(address)) if reach != Reach::Dialled => vec![*address],
             // An application may listen only on loopback. That is tried last, because many
-            // applications trust loopback clients. On undeclared ports, peers reach no more than
-            // they could without the proxy.
-            Some(None) => {
+            // applications trust loopback clients.
+            Some(None) if reach == Reach::Loopback => {
                 let loopback: [IpAddr; 2] =
                     [[127, 0, 0, 1].into(), std::net::Ipv6Addr::LOCALHOST.into()];
                 let [first, second] = if local.is_ipv6() {
@@ -247,8 +278,9 @@ impl Inbound {
             }
             // A client that used this port would bypass the rules written for the mesh port.
             None if self.is_remapped_target(port) => Vec::new(),
-            // The application may listen only on the workload's addresses of the other IP family.
-            None => {
+            // Other clients and ports reach no more than without the proxy, but the application may
+            // listen only on the workload's addresses of the other IP family.
+            Some(_) | None => {
                 let others = self.settings.addresses.iter().copied();
                 let others = others.filter(|other| other.is_ipv4() != local.is_ipv4());
                 let candidates = iter::once(local).chain(others);
@@ -309,6 +341,7 @@ mod tests {
         let application = inbound.application(
             address.port(),
             ConnectionAddrs::new(address, address.ip()),
+            Reach::Configured,
             None,
         );
         let application = application.unwrap();
@@ -332,6 +365,7 @@ mod tests {
         let found = inbound.application(
             application.port(),
             ConnectionAddrs::new(application, ipv6),
+            Reach::Configured,
             None,
         );
         let found = found.unwrap();
@@ -354,6 +388,7 @@ mod tests {
                 inbound.application(
                     port,
                     ConnectionAddrs::new(application, application.ip()),
+                    Reach::Configured,
                     None,
                 )
             };
@@ -364,5 +399,47 @@ mod tests {
             ports(&[(8080, Some(application)), (9000, None)]),
             [true, true]
         );
+    }
+
+    #[tokio::test]
+    async fn only_an_mtls_client_reaches_an_application_on_loopback() {
+        let listening = listener();
+        let port = listening.local_addr().unwrap().port();
+        // The client dials an address on which the application does not listen.
+        let dialled = SocketAddr::from(([127, 0, 0, 2], port));
+        let peer = PeerIdentity {
+            id: "spiffe://test.mesh/ns/demo/sa/web".into(),
+            namespace: "demo".into(),
+            trust_domain: "test.mesh".into(),
+            is_foreign: false,
+        };
+        let application = listening.local_addr().ok();
+        for (requires_mtls, is_explicit, application, peer, is_reached) in [
+            (true, false, None, Some(&peer), true),
+            (true, false, application, Some(&peer), true),
+            (true, true, None, None, false),
+            (true, true, application, None, true),
+            (true, false, application, None, false),
+            (false, true, None, None, true),
+            (false, false, None, None, false),
+            (false, false, application, None, false),
+        ] {
+            let explicit_ports = PortSet::from_iter(is_explicit.then_some(port));
+            let mut snapshot = server_snapshot(Protocol::Tcp);
+            let resource = Arc::get_mut(snapshot.inbound.as_mut().unwrap()).unwrap();
+            resource.loopback_requires_mtls = requires_mtls;
+            let proxy = TestProxy::new(&Authority::new(), "api", snapshot);
+            let case = format!("{requires_mtls} {is_explicit} {application:?} {peer:?}");
+            let settings = InboundSettings {
+                applications: [(port, application)].into(),
+                explicit_ports: Some(watch::channel(explicit_ports).1),
+                ..InboundSettings::default()
+            };
+            let inbound = Inbound::new(proxy.shared.clone(), settings);
+            let addrs = ConnectionAddrs::redirected(dialled, dialled);
+            let view = inbound.view(port, addrs, peer).unwrap();
+            let connected = view.application.as_ref().unwrap().connect().await;
+            assert_eq!(connected.is_ok(), is_reached, "{case}");
+        }
     }
 }

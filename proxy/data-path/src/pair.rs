@@ -17,10 +17,11 @@ use proxy_core::util::supervise::Tasks;
 use proxy_rules::filter::Filters;
 use proxy_rules::matcher::RouteMatch;
 use proxy_rules::snapshot::{
-    AccessLogFormat, Backends, Balancing, Cluster, ClusterLimits, DestinationResolver, Endpoint,
-    EndpointHealth, Endpoints, ExplicitListener, Forward, InUse, InboundPort, InboundResource,
-    Listener, Locality, MeshAddress, MeshProtocol, MtlsMode, Protocol, Resolution, ResolveFuture,
-    ResourceMap, RetryPolicy, RevalidateFuture, Route, RouteAction, Routes, Snapshot, Upstreams,
+    AccessLogConfig, AccessLogFormat, Backends, Balancing, Cluster, ClusterLimits,
+    DestinationResolver, Endpoint, EndpointHealth, Endpoints, ExplicitListener, Forward, InUse,
+    InboundPort, InboundResource, Listener, Locality, MeshAddress, MeshProtocol, MtlsMode,
+    Protocol, Resolution, ResolveFuture, ResourceMap, RetryPolicy, RevalidateFuture, Route,
+    RouteAction, Routes, Snapshot, Upstreams,
 };
 use proxy_wire::http::SharedSlots;
 use proxy_wire::testing::Authority;
@@ -306,10 +307,13 @@ impl ProxyPair {
     }
 
     /// Enables the server proxy's inbound access log.
-    pub(crate) fn enable_access_log(&self, form: AccessLogFormat) {
+    pub(crate) fn enable_access_log(&self, format: AccessLogFormat) {
         self.server.change(|snapshot| {
             let mut inbound = InboundResource::clone(snapshot.inbound.as_ref().unwrap());
-            inbound.access_log = Some(form);
+            inbound.access_log = Some(Arc::new(AccessLogConfig {
+                format,
+                logged_parameters: Some(vec!["b".to_owned()]),
+            }));
             snapshot.inbound = Some(Arc::new(inbound));
         });
     }
@@ -386,7 +390,9 @@ pub(crate) fn server_snapshot(protocol: Protocol) -> Snapshot {
         identity: SERVER.into(),
         egress: None,
         linkerd_identity_domain: None,
+        rejects_versionless_requests: true,
         listening: Default::default(),
+        loopback_requires_mtls: true,
         ports: HashMap::new(),
         default: Arc::new(port),
         upstreams: Vec::new(),
@@ -412,7 +418,9 @@ pub(crate) fn client_snapshot(
         identity: CLIENT.into(),
         egress: None,
         linkerd_identity_domain: None,
+        rejects_versionless_requests: true,
         listening: Default::default(),
+        loopback_requires_mtls: true,
         ports: HashMap::new(),
         default: server_snapshot(Protocol::Detect)
             .inbound
@@ -440,7 +448,8 @@ pub(crate) fn client_snapshot(
     };
     let cluster = Cluster {
         external: None,
-        gateway_tls: None,
+        backend_tls: None,
+        sidecars_originate_tls: false,
         is_http2: false,
         slow_start: None,
         affinity_timeout: None,

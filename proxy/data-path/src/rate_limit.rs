@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use proxy_core::telemetry::metrics::Metrics;
 use proxy_rules::snapshot::{RateLimit, RateLimitPolicy, RateLimitReplicas};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -39,9 +39,21 @@ type PolicyState = Arc<Mutex<Vec<LimitState>>>;
 pub struct RateLimiter {
     policies: Arc<Mutex<HashMap<PolicyId, PolicyState>>>,
     signals: Arc<LeaseSignals>,
+    /// The limited ports without a declared protocol whose application has responded in HTTP.
+    http_ports: Arc<Mutex<HashSet<u16>>>,
 }
 
 impl RateLimiter {
+    /// Records that the application on a limited port has responded in HTTP.
+    pub(crate) fn add_http_port(&self, port: u16) {
+        self.http_ports.lock().insert(port);
+    }
+
+    /// Returns whether the application on a limited port is known to serve HTTP.
+    pub(crate) fn is_http_port(&self, port: u16) -> bool {
+        self.http_ports.lock().contains(&port)
+    }
+
     /// Returns the limiter of a policy. All those of one policy share its buckets.
     pub fn policy(&self, policy: &Arc<RateLimitPolicy>, metrics: &Metrics) -> PolicyLimiter {
         let create = || {

@@ -1,13 +1,16 @@
 //! The connections that bypass a pod's proxy, because they began while it had no rules. No IO.
 //!
-//! Those from before the enrolment are tolerated and counted. Those that an enrolled pod has opened
-//! or accepted, after a reboot or the loss of its rules, are forbidden and must be closed.
+//! Those from before the enrolment are tolerated and counted, unless they arrive on a protected
+//! port. Those that an enrolled pod has opened or accepted, after a reboot or the loss of its
+//! rules, are forbidden and must be closed.
 
 use super::sockets::{TcpSocket, TcpState};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashSet};
 use std::net::{IpAddr, SocketAddr};
+use xds_api::maille::v1::NodePod;
+use xds_api::port_set::PortSet;
 use xds_api::ports;
 
 /// A connection's local and remote address.
@@ -23,6 +26,17 @@ pub(super) struct PlaintextConnections {
     /// The tolerated connections that the application has not accepted yet, and so have no inode.
     backlog: BTreeSet<Endpoints>,
     forbidden: BTreeSet<Endpoints>,
+    /// Whether the controller named protected ports before the connections were tolerated. If not,
+    /// they stay open, so that an upgrade closes none.
+    pub(super) obeys_policies: bool,
+}
+
+/// The tolerated connections that must be closed.
+#[derive(Debug)]
+pub(super) enum Closing {
+    All,
+    /// Those that the pod has accepted on these ports.
+    Inbound(PortSet),
 }
 
 impl PlaintextConnections {
@@ -42,7 +56,10 @@ impl PlaintextConnections {
 
     /// Returns the known connections that are still among the `bypassing` ones.
     pub(super) fn still_open(&self, bypassing: &[TcpSocket]) -> Self {
-        let mut open = Self::default();
+        let mut open = Self {
+            obeys_policies: self.obeys_policies,
+            ..Self::default()
+        };
         for socket in bypassing {
             if self.is_tolerated(socket) || self.is_forbidden(socket) {
                 open.insert(socket, self.is_forbidden(socket));
@@ -51,9 +68,28 @@ impl PlaintextConnections {
         open
     }
 
-    /// Returns the inodes of the forbidden sockets, and with `all` also of the tolerated ones.
-    pub(super) fn to_close(&self, bypassing: &[TcpSocket], all: bool) -> BTreeSet<u64> {
-        let is_due = |it: &&TcpSocket| self.is_forbidden(it) || all && self.is_tolerated(it);
+    /// Selects the tolerated connections to close. `sockets` are all of the pod's.
+    pub(super) fn closing(&self, pod: &NodePod, sockets: &[TcpSocket]) -> Closing {
+        if pod.close_plaintext {
+            return Closing::All;
+        }
+        if !self.obeys_policies {
+            return Closing::Inbound(PortSet::default());
+        }
+        let protected: PortSet = pod.protected_ports().parse().unwrap_or_default();
+        // An outbound connection's source port may be among the protected ones.
+        let listening = listening_ports(sockets).filter(|port| protected.contains(*port));
+        Closing::Inbound(listening.collect())
+    }
+
+    /// Returns the inodes of the forbidden sockets, and of the tolerated ones in `closing`.
+    pub(super) fn to_close(&self, bypassing: &[TcpSocket], closing: &Closing) -> BTreeSet<u64> {
+        let is_selected = |socket: &TcpSocket| match closing {
+            Closing::All => true,
+            Closing::Inbound(ports) => ports.contains(socket.local.port()),
+        };
+        let is_due =
+            |it: &&TcpSocket| self.is_forbidden(it) || is_selected(it) && self.is_tolerated(it);
         bypassing
             .iter()
             .filter(is_due)
@@ -93,8 +129,7 @@ pub(super) fn bypassing(
         .iter()
         .filter(|it| it.local.port() == ports::OUTBOUND);
     let redirected: HashSet<SocketAddr> = accepted.map(|it| it.remote).collect();
-    let listeners = sockets.iter().filter(|it| it.state == TcpState::Listening);
-    let listening: HashSet<u16> = listeners.map(|it| it.local.port()).collect();
+    let listening: HashSet<u16> = listening_ports(sockets).collect();
     let is_bypassing = |it: &&TcpSocket| {
         let (port, peer) = (it.local.port(), it.remote.ip());
         // A connection has no owner until the proxy accepts it.
@@ -106,6 +141,11 @@ pub(super) fn bypassing(
         is_open && !is_proxied && !is_skipped(it, is_inbound, rules)
     };
     sockets.iter().filter(is_bypassing).copied().collect()
+}
+
+fn listening_ports(sockets: &[TcpSocket]) -> impl Iterator<Item = u16> {
+    let listeners = sockets.iter().filter(|it| it.state == TcpState::Listening);
+    listeners.map(|it| it.local.port())
 }
 
 /// Returns whether these arguments of `maille-init` exempt a connection from the redirection.
@@ -231,7 +271,39 @@ mod tests {
         let later = [inbound(1, 1), inbound(2, 2), inbound(4, 4), inbound(5, 5)];
         let open = known.still_open(&later);
         assert_eq!(open.count(), 3);
-        assert_eq!(open.to_close(&later, false), [4].into());
-        assert_eq!(open.to_close(&later, true), [1, 2, 4].into());
+        let no_port = Closing::Inbound(PortSet::default());
+        assert_eq!(open.to_close(&later, &no_port), [4].into());
+        assert_eq!(open.to_close(&later, &Closing::All), [1, 2, 4].into());
+    }
+
+    #[test]
+    fn earlier_connections_are_closed_only_on_protected_ports() {
+        let sockets = [
+            socket("0.0.0.0:80", "0.0.0.0:0", 0, 8),
+            socket("0.0.0.0:81", "0.0.0.0:0", 0, 9),
+            socket("10.0.0.2:80", "10.0.0.3:50000", 0, 1),
+            socket("10.0.0.2:81", "10.0.0.3:50001", 0, 2),
+            socket("10.0.0.2:50002", "10.0.0.4:80", 0, 3),
+        ];
+        let found = bypassing(&sockets, &[], PROXY, &[]);
+        for (obeys_policies, protected, expected) in [
+            (true, "", vec![]),
+            (true, "80", vec![1]),
+            (true, "1-65535", vec![1, 2]),
+            (false, "1-65535", vec![]),
+        ] {
+            let mut known = PlaintextConnections {
+                obeys_policies,
+                ..PlaintextConnections::default()
+            };
+            known.add(&found, false);
+            let pod = NodePod {
+                protected_ports: Some(protected.to_owned()),
+                ..NodePod::default()
+            };
+            let open = known.still_open(&found);
+            let closed = open.to_close(&found, &open.closing(&pod, &sockets));
+            assert_eq!(Vec::from_iter(closed), expected, "{protected}");
+        }
     }
 }

@@ -362,7 +362,7 @@ impl PodTask {
         };
         self.status.rules_lost_at = decision::reported_loss(&state, now());
         // A failure must not leave the pod with rules and without a proxy.
-        let followed = self.follow_plaintext(sandbox, &state, pod.close_plaintext);
+        let followed = self.follow_plaintext(sandbox, &state, pod);
         let prepared = self.directory.prepare_root(state.uid, &pod.grant, roots);
         prepared.context("cannot write the proxy's files")?;
         let is_ready = match plan.proxy {
@@ -451,25 +451,27 @@ impl PodTask {
     }
 
     /// Counts the connections that predate the rules and are still open. Closes the forbidden ones,
-    /// and on request all.
+    /// those on protected ports, and on request all.
     fn follow_plaintext(
         &mut self,
         sandbox: &Sandbox,
         state: &PodState,
-        close_all: bool,
+        pod: &NodePod,
     ) -> anyhow::Result<()> {
         if state.plaintext.count() == 0 {
             self.status.plaintext_connections = 0;
+            if pod.protected_ports.is_some() && !state.plaintext.obeys_policies {
+                self.directory
+                    .update(|state| state.plaintext.obeys_policies = true)?;
+            }
             return Ok(());
         }
-        let sockets = bypassing(
-            sandbox,
-            state.uid,
-            state.rules.as_deref().unwrap_or_default(),
-        )?;
+        let all = sandbox.sockets()?;
+        let rules = state.rules.as_deref().unwrap_or_default();
+        let sockets = plaintext::bypassing(&all, &sandbox.addresses, state.uid, rules);
         let open = state.plaintext.still_open(&sockets);
         self.status.plaintext_connections = open.count().try_into().unwrap_or(u32::MAX);
-        let inodes = open.to_close(&sockets, close_all);
+        let inodes = open.to_close(&sockets, &open.closing(pod, &all));
         self.directory.update(|state| state.plaintext = open)?;
         if !inodes.is_empty() {
             let mut processes = self.context.processes.of(&self.uid).into_iter();

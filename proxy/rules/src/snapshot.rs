@@ -35,8 +35,8 @@ pub use gateway::{
 };
 pub(crate) use inbound::CertificateRule;
 pub use inbound::{
-    AccessLogFormat, ExplicitListener, HeaderRule, InboundPort, InboundResource, MILLION,
-    MeshListening, MtlsMode, Pattern, Rule, RuleAction, RuleConditions, TracingConfig,
+    AccessLogConfig, AccessLogFormat, ExplicitListener, HeaderRule, InboundPort, InboundResource,
+    MILLION, MeshListening, MtlsMode, Pattern, Rule, RuleAction, RuleConditions, TracingConfig,
 };
 pub(crate) use listener::SniRoute;
 pub use listener::{DomainNames, Host, Listener, PeeredDomain, Protocol, Revocations, Roots};

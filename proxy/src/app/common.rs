@@ -3,7 +3,7 @@
 use super::shutdown::RunningProxy;
 use super::workload::RunningWorkload;
 use crate::servers::admin;
-use crate::servers::admin::{Admin, AdminScope, AdminWorkloads, EnvoyScraper};
+use crate::servers::admin::{Admin, AdminScope, AdminWorkloads, EnvoyConfigReader, EnvoyScraper};
 use crate::servers::dns;
 use anyhow::Context;
 use maille_process::logging::LogLevel;
@@ -19,6 +19,7 @@ use proxy_data_path::shared::ProcessContext;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tracing::info;
+use xds_api::envoy_admin;
 use xds_api::maille::v1::Mesh;
 
 /// The system's resolver configuration.
@@ -57,7 +58,7 @@ impl Components {
             tasks = tasks.for_workload(&config.workload.node());
         }
         let metrics = Metrics::new();
-        let configuration = configs.to_yaml();
+        let configuration = configs.to_public_yaml();
         let (workloads, admin_workloads) = match configs {
             ProxyConfig::Single(config) => {
                 let workload =
@@ -104,29 +105,42 @@ impl Components {
         self.metrics
             .register(|registry| registry.register_collector(status_metrics));
         let (config, handover, tasks) = (&self.config, &self.handover, &self.tasks);
+        // In the node mode, the kubelet calls the application's ports, so no path has a secret.
+        let probes = match config.node {
+            Some(_) => ContainerProbes::default(),
+            None => ContainerProbes::new(&config.workload, envoy.is_some(), &config.probes),
+        };
+        let envoy_socket = envoy.map(|_| envoy_admin::socket_path(&config.agent.socket));
         let admin = Arc::new(Admin {
             readiness: self.readiness.clone(),
             registration: self.registration.clone(),
             metrics: self.metrics.clone(),
             envoy: envoy.map(|address| EnvoyScraper::new(address, &self.metrics)),
+            envoy_config: envoy_socket.map(EnvoyConfigReader::new),
             log,
             workloads,
             configuration,
             drain: self.drain_request.clone(),
-            probes: ContainerProbes::new(&config.workload, envoy.is_some(), &config.probes),
+            probes,
         });
         let listen = &config.listen;
         let loopback = [BindAddress {
             address: listen.admin,
             required: true,
         }];
-        // Any container in a pod may stop its sidecar, whichever user it runs as.
-        let scope = match self.config.pod {
-            Some(_) => AdminScope::Loopback,
+        let scope = match config.pod {
+            // A Job ends only if one of its containers stops this sidecar, as whichever user.
+            Some(_) if config.is_non_native_sidecar() => AdminScope::Loopback,
+            Some(_) => AdminScope::Pod,
             None => AdminScope::Host,
         };
         admin::bind("listen.admin", &loopback, scope, &admin, handover, tasks)?;
-        let public = AdminScope::Public;
+        // The host of a gateway often has a public address.
+        let public = if config.gateway.is_some() && config.pod.is_none() {
+            AdminScope::Edge
+        } else {
+            AdminScope::Public
+        };
         admin::bind(
             "listen.metrics",
             &listen.metrics,

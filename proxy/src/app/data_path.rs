@@ -38,6 +38,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{info, warn};
 use xds_api::opentelemetry::proto::trace::v1::Span;
+use xds_api::port_set::PortSet;
 
 /// The components of the data path.
 #[derive(Clone)]
@@ -63,6 +64,7 @@ enum ServedWorkloads {
 struct ServedWorkload {
     config: Arc<Config>,
     addresses: watch::Sender<Vec<IpAddr>>,
+    explicit_ports: watch::Receiver<PortSet>,
     resolver: Arc<dyn DestinationResolver>,
     tls: watch::Receiver<Option<Arc<TlsContext>>>,
     metrics: Metrics,
@@ -85,6 +87,7 @@ impl From<&RunningWorkload> for ServedWorkload {
         let mut workload = Self {
             config: state.config.clone(),
             addresses: state.addresses.clone(),
+            explicit_ports: state.host_rules.explicit_ports.clone(),
             resolver: Arc::new(state.xds.clone()),
             tls: super::trust::watch_tls_context(&state.identity, &state.xds, &state.tasks),
             metrics: state.metrics.clone(),
@@ -298,6 +301,7 @@ impl DataPath {
         let ports = workload.config.workload.ports.iter();
         let inbound = inbound::InboundSettings {
             applications: ports.map(|port| (port.port, port.application)).collect(),
+            explicit_ports: Some(workload.explicit_ports.clone()),
             addresses: workload.config.workload.addresses.clone(),
             listen_addresses: self.own_addresses(),
             multi_workload: source.is_some(),

@@ -45,7 +45,7 @@ pub(super) struct RunningWorkload {
     pub(super) traffic: TrafficMonitor,
     pub(super) limiter: RateLimiter,
     pub(super) handover: Handover,
-    host_rules: host_rules::HostRules,
+    pub(super) host_rules: host_rules::HostRules,
     pub(super) tasks: Tasks,
 }
 
@@ -109,7 +109,7 @@ impl RunningWorkload {
             key_backup: config.gateway.as_ref().map_or_else(Default::default, |it| {
                 xds::KeyBackup::open(handover.clone(), &config.data_directory, it.key_storage)
             }),
-            redirection: host_rules.fault.clone(),
+            redirection: host_rules.status.clone(),
         };
         let xds = xds::start(settings, identity.clone(), publish, tasks);
         let traffic = TrafficMonitor::default();

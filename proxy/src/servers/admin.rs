@@ -7,6 +7,7 @@
 mod certificates;
 mod destination;
 mod envoy;
+mod envoy_config;
 mod http;
 mod pages;
 mod status_metrics;
@@ -14,5 +15,6 @@ mod status_metrics;
 mod tests;
 
 pub(crate) use envoy::EnvoyScraper;
+pub(crate) use envoy_config::EnvoyConfigReader;
 pub(crate) use http::bind;
 pub(crate) use pages::{Admin, AdminScope, AdminWorkload, AdminWorkloads};

@@ -10,6 +10,7 @@ use super::stream::{IDLE_TIMEOUT, XdsConnection, XdsStreamError, open, recv, sen
 use super::workload::WorkloadInfo;
 use maille_process::logging::error_chain;
 use proxy_control::controllers::{CONNECT_TIMEOUT, Controllers, connect_within, urgent};
+use proxy_control::host_rules::HostStatus;
 use proxy_control::identity::{Credentials, Identity, Lockout, now};
 use proxy_core::config::HostPort;
 use proxy_core::util::handover::Handover;
@@ -28,7 +29,6 @@ use tracing::{debug, info, warn};
 use xds_api::backoff::Backoff;
 use xds_api::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use xds_api::gateway::RESOURCE_PREFIX;
-use xds_api::redirection::RedirectionFault;
 use xds_api::type_url::TypeUrl;
 use xds_api::workload_digest::WorkloadDigest;
 
@@ -71,8 +71,8 @@ pub(crate) struct XdsSettings {
     pub gateway: Option<String>,
     /// The source of the previous process's private keys, and the receiver of fetched ones.
     pub key_backup: KeyBackup,
-    /// The fault of the host's redirection rules. Without a sender, it never changes.
-    pub redirection: watch::Receiver<Option<RedirectionFault>>,
+    /// The status of the host's redirection rules. Without a sender, it never changes.
+    pub redirection: watch::Receiver<HostStatus>,
 }
 
 /// Starts the client, which waits for the first certificate and sends snapshots to `publish`. If a
@@ -331,10 +331,10 @@ impl ClientTask {
             let (node, key_backup) = (claim.to_node(), self.settings.key_backup.clone());
             Box::new(GatewayStream::new(channel.clone(), node, name, key_backup))
         });
-        let fault = *self.settings.redirection.borrow_and_update();
+        let host = self.settings.redirection.borrow_and_update().clone();
         for mut request in self.state.connect(claim) {
-            if let (Some(fault), Some(node)) = (fault, &mut request.node) {
-                fault.add_to(node);
+            if let Some(node) = &mut request.node {
+                host.add_to(node);
             }
             if let (Some(digest), Some(node)) = (self.settings.digest, &mut request.node) {
                 digest.add_to(node);

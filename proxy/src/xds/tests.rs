@@ -112,7 +112,7 @@ impl Fixture {
             directory: self.directory.path().to_owned(),
             gateway: self.gateway.clone(),
             handover: Default::default(),
-            redirection: watch::channel(None).1,
+            redirection: watch::Sender::default().subscribe(),
             digest: None,
             key_backup: Default::default(),
         };
@@ -732,7 +732,7 @@ async fn a_corrupt_cached_config_is_ignored() {
         directory: fixture.directory.path().to_owned(),
         gateway: None,
         handover: Default::default(),
-        redirection: watch::channel(None).1,
+        redirection: watch::Sender::default().subscribe(),
         digest: None,
         key_backup: Default::default(),
     };

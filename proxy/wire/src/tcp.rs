@@ -1,5 +1,6 @@
 //! Byte streams over any transport, and the relay between two of them.
 
+mod versionless;
 mod first_line;
 mod relay;
 mod reset_check;
@@ -11,3 +12,4 @@ pub use relay::relay;
 pub(crate) use reset_check::ResetCheck;
 pub(crate) use stream::LINGER;
 pub use stream::Stream;
+pub use versionless::VersionlessRequests;

@@ -61,5 +61,7 @@ impl RoutePolicy {
 /// Returns the `HTTPRoute` rule that retries the requests to port 80 of a Service.
 pub(crate) fn retry_rule(service: &str) -> Value {
     let retry = json!({"codes": [503], "attempts": RETRIES});
-    json!({"backendRefs": [{"name": service, "port": 80}], "retry": retry})
+    // The other contenders retry a POST too.
+    let matches = json!([{}, {"method": "POST"}]);
+    json!({"matches": matches, "backendRefs": [{"name": service, "port": 80}], "retry": retry})
 }

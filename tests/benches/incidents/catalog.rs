@@ -255,11 +255,6 @@ const INTERRUPTIONS: &[Incident] = &[
             protocol: Protocol::Http,
             exchanges: &[(4, Exchange::LongPost)],
             network: Network::PausesLater(Duration::from_secs(6)),
-            setting: Some(Setting {
-                section: "http",
-                field: "unreachableTimeout",
-                value: "30s",
-            }),
             ..STREAMS
         }),
     },

@@ -93,6 +93,8 @@ fn packages_are_installed_upgraded_rebooted_and_purged() {
             "{meshed:?} after {failed} failures"
         );
 
+        // The last release needed the port in init.conf too.
+        guest.run(": > /etc/maille/init.conf").await?;
         guest.reboot().await?;
         await_more(&meshed).await?;
         let stored = format!("{GUEST_CLI} get service kept");
@@ -104,6 +106,13 @@ fn packages_are_installed_upgraded_rebooted_and_purged() {
             .run("systemctl list-units --failed --no-legend 'maille*'")
             .await?;
         ensure!(failures.is_empty(), "{failures}");
+        guest.run("systemctl stop maille-proxy maille-init").await?;
+        let refused = outside.failed.load(Relaxed);
+        wait::until_slow("the port stays closed", TIMEOUT, async || {
+            ensure!(outside.failed.load(Relaxed) > refused + 1, "{outside:?}");
+            Ok(())
+        })
+        .await?;
         ensure!(outside.served.load(Relaxed) == 0, "{outside:?}");
         ensure!(outside.failed.load(Relaxed) > 0);
 

@@ -157,11 +157,15 @@ mod full_tier {
         })
         .await?;
 
-        let drain =
-            "-n shop exec careless -c app -- wget -qO- --post-data=now 127.0.0.1:4790/drain";
+        let id = "-n shop get pod careless -o=jsonpath=\
+                  {.status.initContainerStatuses[?(@.name==\"maille-proxy\")].containerID}";
+        let id = kubectl(cluster, id).await?;
+        let id = id.trim_start_matches("containerd://");
+        let stop = ["-n", "k8s.io", "tasks", "kill", "-s", "SIGTERM", id];
+        let stopped = cluster.on_node(std::path::Path::new("ctr"), &stop).await?;
+        ensure!(stopped.code == Some(0), "{}", stopped.stderr);
         let restarted = "-n shop wait pod/careless --timeout=110s --for=jsonpath=\
                          {.status.initContainerStatuses[?(@.restartCount==1)].ready}=true";
-        kubectl(cluster, drain).await?;
         kubectl(cluster, restarted).await?;
 
         let mut secrets = vec![token.into_bytes()];

@@ -47,9 +47,9 @@ fn pod(annotations: Value) -> Value {
     })
 }
 
-/// Blocks all traffic to the pods of a namespace.
-async fn deny_ingress(cluster: &Kubernetes, namespace: &str) -> anyhow::Result<()> {
+/// Blocks all traffic from the pods of a namespace.
+async fn deny_egress(cluster: &Kubernetes, namespace: &str) -> anyhow::Result<()> {
     let kind = ("networking.k8s.io/v1", "NetworkPolicy");
-    let policy = json!({"spec": {"podSelector": {}}});
+    let policy = json!({"spec": {"podSelector": {}, "policyTypes": ["Egress"]}});
     apply(cluster, kind, &format!("{namespace}/deny"), policy).await
 }

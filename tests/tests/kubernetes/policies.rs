@@ -103,18 +103,20 @@ async fn check_older_policy_stays(cluster: &Kubernetes, issuer: &Value) -> anyho
     cluster.kubectl(&delete).await.map(drop)
 }
 
-/// Checks kubectl's warning and the route's condition for a canary that lacks its Service's policy.
+/// Checks kubectl's warning and the route's condition for a backend that a policy cannot reach.
 async fn check_bypass_is_reported(cluster: &Kubernetes) -> anyhow::Result<()> {
     let mut limit = json!({"targetRef": {"name": "api"}, "total": {"requests": 100_000}});
     create(cluster, "RateLimitPolicy", &limit, "/status/conditions").await?;
-    let canary = json!({"selector": {"app": NAME}, "ports": [{"port": 80}]});
+    let external = json!({"hosts": ["api.test"], "ports": [{"port": 80, "appProtocol": "http"}]});
+    let backend =
+        json!({"group": "maille.dev", "kind": "ExternalService", "name": NAME, "port": 80});
     let route = json!({
         "parentRefs": [{"group": "", "kind": "Service", "name": "api"}],
-        "rules": [{"backendRefs": [{"name": NAME, "port": 80}]}],
+        "rules": [{"backendRefs": [backend]}],
     });
-    let objects = [("Service", canary), ("HTTPRoute", route)];
+    let objects = [("ExternalService", external), ("HTTPRoute", route)];
     let objects = objects.map(|(kind, spec)| object_in(NAMESPACE, kind, NAME, &spec));
-    // The webhook's controller may lack the policy or the Service for a moment.
+    // The webhook's controller may lack the policy or the backend for a moment.
     wait::until_slow("kubectl warns of the bypass", SETTLE_TIMEOUT, async || {
         cluster
             .kubectl(&[
@@ -143,14 +145,14 @@ async fn check_bypass_is_reported(cluster: &Kubernetes) -> anyhow::Result<()> {
         .await
     };
     await_condition(true).await?;
-    limit["routedBackends"] = json!("Enforce");
+    limit["routedBackends"] = json!("EnforceWherePossible");
     create(cluster, "RateLimitPolicy", &limit, "/status/conditions").await?;
     await_condition(false).await?;
     let delete = [
         "-n",
         NAMESPACE,
         "delete",
-        "httproute,service,ratelimitpolicy",
+        "httproute,externalservice,ratelimitpolicy",
         NAME,
     ];
     cluster.kubectl(&delete).await.map(drop)

@@ -78,7 +78,10 @@ async fn deploy(cluster: &Kubernetes) -> anyhow::Result<()> {
     let deny = json!({
         "selector": {"matchLabels": {"app": "api"}},
         "action": "Deny",
-        "rules": [{"from": [{"identities": [intruder]}]}],
+        // `policies` routes this Service to a host outside the mesh.
+        "routedBackends": "EnforceWherePossible",
+        // With a trust domain, the rule spares the caller that has no sidecar.
+        "rules": [{"from": [{"identities": [intruder], "trustDomains": ["cluster.local"]}]}],
     });
     let policy = object_in(NAMESPACE, "AuthorizationPolicy", "no-intruder", &deny);
     let file = cluster.directory().join("no-intruder.json");

@@ -5,6 +5,7 @@ mod by_address;
 mod combinations;
 mod full_tier;
 mod links;
+mod listed_ports;
 mod lost_peers;
 mod short_connections;
 

@@ -4,6 +4,7 @@
 mod arrival;
 mod canary;
 mod claims;
+mod connection_auth;
 mod detachment;
 mod envoy_parity;
 mod handover;

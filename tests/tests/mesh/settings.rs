@@ -53,7 +53,7 @@ async fn the_most_specific_mtls_mode_applies_to_a_port() -> anyhow::Result<()> {
     ]);
     // Each case is (settings, server, port, expected mode).
     let strict = json!({"mtls": {"mode": "Strict", "overrides": overrides}});
-    let loose = json!({"mtls": {"overrides": [{"namespace": "else", "mode": "Strict"}]}});
+    let loose = json!({"mtls": {"mode": "Permissive", "overrides": [{"namespace": "else", "mode": "Strict"}]}});
     let cases = [
         (&strict, "one", 80, "strict"),
         (&strict, "one", 81, "permissive"),

@@ -118,10 +118,6 @@ fn packages_are_complete_and_reproducible() {
         let mut command = Command::new("dpkg-deb");
         run(command.arg("--info").arg(&packages[name]).arg(file))
     };
-    assert_eq!(
-        control("maille-proxy", "conffiles"),
-        "/etc/maille/init.conf\n"
-    );
     let sums = control("maille", "md5sums");
     assert_eq!(
         sums.lines()
@@ -182,7 +178,8 @@ fn check_init_options(root: &Path) {
         "{start_command}"
     );
     assert_eq!(unit_value(&unit, "ExecReload"), start_command);
-    let suggested = fs::read_to_string(root.join("etc/maille/init.conf")).unwrap();
+    let suggested =
+        fs::read_to_string(root.join("usr/share/doc/maille-proxy/examples/init.conf")).unwrap();
     let suggested = suggested
         .lines()
         .find_map(|line| line.strip_prefix("#MAILLE_INIT_OPTIONS=\""));
@@ -195,6 +192,8 @@ fn check_init_options(root: &Path) {
         .args(words)
         .arg("--resolv-conf")
         .arg(resolver)
+        .arg("--proxy-config")
+        .arg(root.join("usr/share/doc/maille-proxy/examples/proxy.yaml"))
         .arg("--simulate"));
     for part in ["2740", "240.0.0.0/4", "8080", "192.0.2.53"] {
         assert!(rules.contains(part), "no {part} in:\n{rules}");
@@ -373,7 +372,7 @@ fn packages_install_without_starting_anything_and_purge_without_a_trace() {
     let enabled = |unit: &str| wants_dir.join(format!("{unit}.service")).is_symlink();
     assert_eq!(UNITS.map(enabled), [true, true, false, false, false, false]);
     let timers = root.join("etc/systemd/system/timers.target.wants");
-    assert!(!timers.join("maille-backup.timer").is_symlink());
+    assert!(timers.join("maille-backup.timer").is_symlink());
 
     // Reinstall, as an upgrade does. The user's changes must be kept.
     let options = root.join("etc/maille/init.conf");
@@ -384,7 +383,12 @@ fn packages_install_without_starting_anything_and_purge_without_a_trace() {
 
     run(dpkg().arg("--remove").args(packages.keys()));
     assert!(options.exists() && root.join("var/lib/maille").exists());
+    // Without backups, no key is kept.
+    fs::create_dir(root.join("var/lib/maille/secrets")).unwrap();
+    fs::write(root.join("var/lib/maille/secrets/kek"), "").unwrap();
     run(dpkg().arg("--purge").args(packages.keys()));
+    assert!(!root.join("var/lib/maille-backup-keys").exists());
+    assert!(!timers.join("maille-backup.timer").is_symlink());
     for gone in ["etc/maille", "var/lib/maille", "usr", "lib"] {
         assert!(!root.join(gone).exists(), "{gone} was not removed");
     }

@@ -270,7 +270,7 @@ async fn the_redirection_is_restored_after_a_firewall_flush() {
 }
 
 #[tokio::test]
-async fn only_stopping_the_sidecar_removes_the_redirection() {
+async fn only_removing_the_package_opens_the_listed_ports() {
     if !is_installed("iptables") {
         return skip("there is no iptables");
     }
@@ -282,20 +282,17 @@ async fn only_stopping_the_sidecar_removes_the_redirection() {
     machine.run(CONTROLLER);
     machine.until("the controller issues a token", TOKEN).await;
     machine.run(SIDECAR);
-    machine.run(
-        "echo 'MAILLE_INIT_OPTIONS=\"--inbound-ports 8080\"' > /etc/maille/init.conf
-         systemctl enable --now maille-init",
-    );
+    machine.run("systemctl enable --now maille-init");
     let is_protected = "systemctl is-active maille-controller maille-proxy maille-init maille-init-watch > /run/units
          test $(uniq /run/units) = active
-         iptables-save | grep TPROXY";
+         iptables-save | grep 8080.*TPROXY";
     // The sidecar keeps no capability.
     let pid = "$(systemctl show --property MainPID --value maille-proxy)";
     machine.run(&format!(
         "! grep 'CapPrm:.*[1-9]' /proc/{pid}/task/*/status"
     ));
     let removals =
-        || machine.run("grep -c 'IPv4: redirection removed' /mnt/maille-init.log || true");
+        || machine.run("grep -c 'stopped; inbound rules stay' /mnt/maille-init.log || true");
     for event in [
         "systemctl restart maille-proxy",
         "systemctl reload maille-proxy",
@@ -310,7 +307,31 @@ async fn only_stopping_the_sidecar_removes_the_redirection() {
     assert_eq!(removals(), "0\n", "a shutdown");
     machine.run("dpkg --remove maille-proxy maille-controller; dpkg --install /mnt/*.deb");
     machine.until("the units run again", is_protected).await;
-    machine.run("systemctl stop maille-proxy maille-init; ! iptables-save | grep MAILLE");
+
+    let add_port =
+        "echo '  - {port: 9090}' >> /etc/maille/proxy.yaml; systemctl restart maille-proxy";
+    machine.run(add_port);
+    let has_port = "iptables-save | grep 9090.*TPROXY";
+    machine.until("the new port is redirected", has_port).await;
+    let is_stored = "grep 9090 /var/lib/maille-init/ports";
+    machine.until("the port is stored", is_stored).await;
+    // A typo keeps the sidecar from starting, and a reboot loses the watcher's options.
+    machine.run(
+        "sed -i s/ports:/port:/ /etc/maille/proxy.yaml; systemctl stop maille-init-watch
+         rm /run/maille-init/*; systemctl restart maille-init
+         sed -i 's/^  port:/  ports:/' /etc/maille/proxy.yaml",
+    );
+    machine.run(has_port);
+    let is_closed = format!("{has_port}; ! iptables-save | grep MAILLE_OUTBOUND");
+    for event in [
+        "systemctl stop maille-proxy maille-init",
+        "dpkg --install /mnt/maille-proxy_*.deb",
+        "iptables -t mangle -F",
+    ] {
+        machine.run(event);
+        machine.until(event, &is_closed).await;
+    }
+    machine.run("dpkg --remove maille-proxy; ! iptables-save | grep MAILLE");
 }
 
 #[tokio::test]

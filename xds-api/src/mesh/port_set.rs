@@ -29,6 +29,11 @@ impl PortSet {
         self.0.iter().any(|range| range.contains(&port))
     }
 
+    /// Returns the ports in ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = u16> {
+        self.0.iter().flat_map(Clone::clone)
+    }
+
     /// Returns the ports that are not in `other`.
     #[must_use]
     pub fn without(&self, other: &Self) -> Self {
@@ -58,6 +63,14 @@ impl PortSet {
             touches
         });
         Self(ranges)
+    }
+}
+
+impl FromIterator<u16> for PortSet {
+    /// Ignores 0, which is no port.
+    fn from_iter<I: IntoIterator<Item = u16>>(ports: I) -> Self {
+        let ports = ports.into_iter().filter(|port| *port != 0);
+        Self::from_ranges(ports.map(|port| port..=port).collect())
     }
 }
 
@@ -93,6 +106,13 @@ impl fmt::Display for PortSet {
 impl serde::Serialize for PortSet {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for PortSet {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        text.parse().map_err(serde::de::Error::custom)
     }
 }
 

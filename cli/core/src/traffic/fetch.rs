@@ -14,6 +14,8 @@ use crate::cluster::{Client, Cluster};
 use crate::failure::Outcome;
 use crate::printer::{Printer, eprint, pluralize};
 
+/// The reason why a response has no path templates.
+pub const HIDDEN_PATHS: &str = "paths are hidden, because they need the permission to tap";
 /// The interval between queries while reports are due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest wait for reports: the default interval, with a margin.
@@ -120,6 +122,9 @@ pub fn notes(response: &TrafficResponse) -> Vec<String> {
         notes.push(format!(
             "{names} started within the window: earlier traffic may be missing"
         ));
+    }
+    if response.has_hidden_paths {
+        notes.push(HIDDEN_PATHS.to_owned());
     }
     notes
 }

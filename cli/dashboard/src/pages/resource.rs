@@ -84,7 +84,7 @@ pub(crate) async fn resource(location: &Location, source: &Source) -> Outcome<Co
         (frame::windows(location))
     };
     Ok(Content {
-        notes: traffic::notes(&data.inbound),
+        notes: traffic::notes(&data.routes),
         after: tap::panel(location),
         ..Content::new(&resource.name, toolbar, live)
     })

@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 
 use super::{
     DEGRADED, DataPlane, FRESH, FRESH_PROXYLESS, GATEWAY, GREETER, GUEST, HTTP, HTTP2, IDLE,
-    NAMESPACE, ProxylessApps, SECURE, SETS, SPLIT, WEB, Workload, WorkloadSet, proxyless_apps,
+    NAMESPACE, ProxylessApps, SECURE, SETS, SPLIT, TRUST_DOMAIN, WEB, Workload, WorkloadSet,
+    proxyless_apps,
 };
 
 const MAILLE_API: &str = "maille.dev/v1alpha1";
@@ -176,7 +177,9 @@ fn deny_all_policy(sets: &[WorkloadSet]) -> Value {
     let denied = sets.iter().map(|set| set.denied_client);
     let denied = denied.chain(proxyless_apps(sets).map(|apps| apps.denied_client));
     let denied = denied.map(|client| client.identity());
-    let rules = json!([{"from": [{"identities": denied.collect::<Vec<_>>()}]}]);
+    // Without a trust domain, the rule would also deny the visitors from outside the mesh.
+    let source = json!({"identities": Vec::from_iter(denied), "trustDomains": [TRUST_DOMAIN]});
+    let rules = json!([{"from": [source]}]);
     object(
         MAILLE_API,
         "AuthorizationPolicy",

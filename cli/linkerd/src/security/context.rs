@@ -105,7 +105,7 @@ impl<'a> PolicyContext<'a> {
         is_part
     }
 
-    /// Returns whether a route sends a Service's traffic to another backend.
+    /// Returns whether a route of a namespace may extend a policy to another backend.
     fn has_routed_backends(&self, namespace: &str) -> bool {
         let kept = self
             .input
@@ -117,15 +117,45 @@ impl<'a> PolicyContext<'a> {
             .objects
             .iter()
             .filter(|it| it.0.0 == namespace);
-        kept.chain(generated.map(|it| &it.1["spec"])).any(|route| {
-            let mut backends = route["rules"]
-                .items()
-                .flat_map(|it| it["backendRefs"].items());
-            backends.any(|backend| {
-                route["parentRefs"]
-                    .items()
-                    .any(|it| it["kind"] == "Service" && it["name"] != backend["name"])
+        let mut routes = kept.chain(generated.map(|it| &it.1["spec"]));
+        routes.any(|route| {
+            route["parentRefs"].items().any(|parent| {
+                let mut rules = route["rules"].items();
+                rules.any(|rule| self.diverts(namespace, parent, rule))
             })
+        })
+    }
+
+    /// Returns whether a rule may send the traffic of one Service port to another.
+    fn diverts(&self, namespace: &str, parent: &Value, rule: &Value) -> bool {
+        // Linkerd's routes of a Server only authorize requests.
+        if parent["kind"] == "Server" {
+            return false;
+        }
+        let mut filters = rule["filters"].items();
+        if filters.any(|filter| filter["type"] == "RequestMirror") {
+            return true;
+        }
+        let mut backends = rule["backendRefs"].items();
+        if parent["kind"] != "Service" {
+            // A gateway's canary has a weight, or a rule with a condition.
+            let is_conditional =
+                |it: &Value| !it["headers"].is_null() || !it["queryParams"].is_null();
+            return backends.count() > 1 || rule["matches"].items().any(is_conditional);
+        }
+        // A route without a port takes the traffic of all ports of its parent.
+        let has_several_ports = self.input.of_kind("", "Service").any(|service| {
+            service.namespace() == namespace
+                && parent["name"] == service.name()
+                && service.spec()["ports"].items().count() > 1
+        });
+        backends.any(|backend| {
+            let has_other_port = if parent["port"].is_null() {
+                has_several_ports
+            } else {
+                parent["port"] != backend["port"]
+            };
+            parent["name"] != backend["name"] || has_other_port
         })
     }
 

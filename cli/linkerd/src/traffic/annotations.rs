@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use controller_model::kinds::Duration;
+use controller_model::kinds::fields::retry_methods::{RETRY_METHODS_LABEL, RetryMethods};
+use serde_json::{Value, json};
 
 use crate::output::Migration;
 use crate::source::SourceObject;
@@ -83,6 +85,11 @@ pub(super) fn retries(
         grpc_statuses,
         timeout,
     }))
+}
+
+/// Makes the retries of a route or a policy repeat POST and PATCH too, as Linkerd's do.
+pub(super) fn retry_all_methods(object: &mut Value) {
+    object["metadata"]["labels"][RETRY_METHODS_LABEL] = json!(RetryMethods::All.as_str());
 }
 
 /// Returns the timeout for a whole request.

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cli_core::util::json::ValueExt;
 use controller_model::Kind;
+use controller_model::kinds::fields::retry_methods::RETRY_METHODS_LABEL;
 use serde_json::{Value, json};
 
-use super::annotations::{Translated, untranslatable};
+use super::annotations::{Translated, retry_all_methods, untranslatable};
 use super::opaque::{OpaquePorts, tcp_port};
 use crate::input::{LinkerdInput, ROUTE_CRD};
 use crate::output::{Migration, is_generated, manifest};
@@ -212,21 +213,26 @@ impl<'a> TrafficContext<'a> {
         (namespace, name): ServiceName<'_>,
         mut spec: Value,
     ) -> Translated {
+        let has_retries = spec["retries"]["attempts"].as_u64() > Some(0);
         let mut policies = self
             .input
             .in_namespace(MAILLE_GROUP, "TrafficPolicy", namespace);
         if let Some(own) =
             policies.find(|it| it.spec()["targetRef"]["name"] == name && !is_generated(it))
         {
-            let message = format!("already targets the Service; add {spec} to it");
+            let mut message = format!("already targets the Service; add {spec} to it");
+            if has_retries {
+                message += &format!(", and the label `{RETRY_METHODS_LABEL}: all`");
+            }
             self.migration.differ(source, &own.id.to_string(), message);
             return Ok(());
         }
         spec["targetRef"] = json!({"name": name});
-        self.emit(
-            source,
-            vec![manifest(Kind::TrafficPolicy, namespace, name, spec)],
-        )
+        let mut policy = manifest(Kind::TrafficPolicy, namespace, name, spec);
+        if has_retries {
+            retry_all_methods(&mut policy);
+        }
+        self.emit(source, vec![policy])
     }
 }
 

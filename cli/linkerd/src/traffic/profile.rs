@@ -7,7 +7,7 @@ use cli_core::util::json::ValueExt;
 use controller_model::Kind;
 use serde_json::{Value, json};
 
-use super::annotations::{Translated, untranslatable};
+use super::annotations::{Translated, retry_all_methods, untranslatable};
 use super::context::{ServiceName, TrafficContext, maille_parent, service_ref};
 use super::profile_rules::ProfileSpec;
 use super::split::{self, SplitBackend};
@@ -167,7 +167,11 @@ impl RouteTable<'_> {
             for (index, rules) in pack(rules).into_iter().enumerate() {
                 let name = route_name(service, namespace, port, index);
                 let spec = json!({"parentRefs": [parent], "rules": rules});
-                routes.push(manifest(kind, namespace, &name, spec));
+                let mut route = manifest(kind, namespace, &name, spec);
+                if rules.iter().any(|rule| rule.get("retry").is_some()) {
+                    retry_all_methods(&mut route);
+                }
+                routes.push(route);
             }
         }
         if !self.rules.is_empty() && routes.iter().all(|it| it["kind"] != "HTTPRoute") {
@@ -185,7 +189,7 @@ impl RouteTable<'_> {
             context.migration.differ(first, "retryBudget", message);
             return Ok(());
         }
-        // Only the rules retry. The policy's own attempts would repeat every POST.
+        // Only the rules retry. The policy's own attempts would apply to the other routes too.
         context.emit_policy(
             first,
             service,

@@ -7,7 +7,9 @@ use cli_core::util::json::ValueExt;
 use controller_model::Kind;
 use serde_json::{Value, json};
 
-use super::annotations::{Translated, untranslatable};
+use super::annotations::{
+    RETRY_HTTP, RETRY_TIMEOUT, Translated, retry_all_methods, untranslatable,
+};
 use super::context::{ServiceName, TrafficContext, maille_parent, service_ref};
 use super::route_rules;
 use crate::output::{GENERATED_LABEL, is_generated, manifest, object_name};
@@ -99,7 +101,14 @@ fn translate_route<'a>(
         vec![active]
     };
     let groups = groups.iter().enumerate();
-    let objects = Vec::from_iter(groups.map(|(index, it)| build(route, kind, it, &rules, index)));
+    let mut objects =
+        Vec::from_iter(groups.map(|(index, it)| build(route, kind, it, &rules, index)));
+    let is_annotated = [RETRY_HTTP, RETRY_TIMEOUT]
+        .iter()
+        .any(|key| route.annotation(key).is_some());
+    if is_annotated && rules.iter().any(|rule| rule.get("retry").is_some()) {
+        objects.iter_mut().for_each(retry_all_methods);
+    }
     if id.group == GATEWAY_GROUP {
         let is_unchanged = |it: &Value| it["spec"]["rules"] == route.spec()["rules"];
         if objects.iter().all(is_unchanged) {

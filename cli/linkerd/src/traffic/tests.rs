@@ -239,7 +239,9 @@ fn linkerd_keeps_its_view_of_the_routes() {
             object["metadata"]["annotations"]["retry.linkerd.io/http"],
             "502-503"
         );
-        assert_eq!(object["metadata"]["labels"].is_null(), port == 80);
+        let labels = &object["metadata"]["labels"];
+        assert_eq!(labels[crate::output::GENERATED_LABEL].is_null(), port == 80);
+        assert_eq!(labels["maille.dev/retry-methods"], "all");
     }
     // A second run has nothing to change.
     for object in edited.objects.values().chain(copy.objects.values()) {

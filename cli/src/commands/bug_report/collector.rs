@@ -8,8 +8,8 @@ use cli_core::failure::{Exit, Failure, Outcome};
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
+use xds_api::allow_list::AllowList;
 
-use super::allow_list::AllowList;
 use super::log;
 
 /// The limit of each top-level folder, so that many proxies cannot displace the controllers' logs.

@@ -6,8 +6,8 @@ use cli_core::util::json::ValueExt;
 use controller_model::Kind;
 use futures_util::{StreamExt, stream};
 use serde_json::Value;
+use xds_api::allow_list::REDACTED;
 
-use super::allow_list::REDACTED;
 use super::collector::{Collector, Content};
 
 /// The lists or pods that are read at once, to spare an API server that may be the problem.

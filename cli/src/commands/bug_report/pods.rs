@@ -197,7 +197,8 @@ async fn state(source: &ClusterSource<'_>, folder: &str, pod: &PodSummary) {
             ports::PROXY_ADMIN,
             PROXY_PAGES,
         ),
-        (pod.has("maille-envoy"), ports::ENVOY_ADMIN, ENVOY_PAGES),
+        // The agent reads the socket of an Envoy, whose own port opens only once it is configured.
+        (pod.has("maille-envoy"), ports::PROXY_ADMIN, ENVOY_PAGES),
         (
             pod.has("controller"),
             ports::CONTROLLER_HEALTH,

@@ -8,8 +8,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use cli_core::failure::{FailureContext, Outcome};
 use regex::Regex;
 use serde_json::Value;
-
-use super::allow_list::REDACTED;
+use xds_api::allow_list::REDACTED;
 
 /// Each match is replaced, apart from its groups `before` and `after`.
 const PATTERNS: [&str; 13] = [

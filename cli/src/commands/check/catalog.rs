@@ -128,11 +128,9 @@ checks! {
                 openshift=true,cni.enabled=true`. See docs/reference/platforms.md."
         NetworkPolicies "network-policies"
             verifies: "no NetworkPolicy would block sidecars"
-            cause: "A NetworkPolicy would block TCP 4743 between sidecars, or TCP 4700 to the \
-                controllers."
-            remedy: "Before you inject sidecars, set `mtls.port: Application` in MeshSettings, and \
-                allow TCP 4700 to the controllers. Allowing TCP 4743 instead opens every port of a \
-                pod. See docs/guides/network-policies.md."
+            cause: "A NetworkPolicy would block TCP 4700 from sidecars to the controllers."
+            remedy: "Allow that egress before you inject sidecars. See \
+                docs/guides/network-policies.md."
     }
     Kubernetes {
         ControllersRun "controllers-run"
@@ -343,8 +341,8 @@ checks! {
             verifies: "the last backup is no older than `backupMaxAge`"
             cause: "No backup is recorded within `backupMaxAge`, or a wrong clock has dated the \
                 last one in the future."
-            remedy: "Run the CronJob or the systemd service `maille-backup`, and read its log. See \
-                docs/guides/backup-and-restore.md."
+            remedy: "Schedule backups, or run the CronJob or the systemd service `maille-backup` \
+                and read its log. See docs/guides/backup-and-restore.md."
         MembersReachable "members-reachable"
             verifies: "the leader reaches every member"
             cause: "A member is down, or partitioned from the leader."
@@ -381,11 +379,10 @@ checks! {
                 MeshSettings. See docs/guides/upgrade.md."
         Finalization "finalization"
             verifies: "the controller reports no change that waits for finalization"
-            cause: "Feature level 6 changes how the traffic of the listed objects is balanced. The \
-                default balancer becomes `roundRobin`, and clients prefer their zone only for a \
-                Service with a `trafficDistribution`."
-            remedy: "To keep the present behaviour, edit the objects as the finding says. \
-                Otherwise, finalize the upgrade. See docs/guides/upgrade.md."
+            cause: "The new feature level changes a default on which the traffic of the listed \
+                objects depends. While there are findings, the upgrade is not finalized by itself."
+            remedy: "To keep the present behaviour, edit the objects as the finding says. To \
+                accept the changes, run `maille upgrade finalize`. See docs/guides/upgrade.md."
         RootsValid "roots-valid"
             verifies: "the root CA is valid for at least 30 more days"
             cause: "The active root expires within 30 days, a compromised root is still trusted, \
@@ -442,7 +439,8 @@ checks! {
         ProxiesEnforce "proxies-enforce"
             verifies: "connected proxies can enforce their policies"
             cause: "A connected proxy does not support a policy. It denies the traffic of a \
-                security policy, and ignores any other."
+                security policy, and ignores any other. Or a host does not redirect the egress \
+                that the mode `Deny` forbids."
             remedy: "Upgrade the proxy, give the workload a native sidecar, or change the policy. \
                 See docs/reference/client-support.md."
         HostRules "host-rules"
@@ -454,10 +452,10 @@ checks! {
                 Make the firewall flush only its own rules. See docs/reference/redirection.md."
         HostPortsRestricted "host-ports-restricted"
             verifies: "the mesh port leads no client past a host's firewall"
-            cause: "Through TCP 4743, any meshed client reaches a host's ports, including those \
-                that a firewall closes."
-            remedy: "Select these hosts with an Allow AuthorizationPolicy, or use the \
-                application's ports. See docs/guides/network-policies.md."
+            cause: "A host needs TCP 4743, through which any meshed client reaches its other \
+                ports, including those that a firewall closes."
+            remedy: "Select these hosts with an Allow AuthorizationPolicy, or remove their need \
+                for that port and close it. See docs/guides/network-policies.md."
         ObjectsWork "objects-work"
             verifies: "every accepted policy, route and Gateway can work"
             cause: "An object was accepted, but cannot work as written. For example, a policy \
@@ -467,10 +465,9 @@ checks! {
         PoliciesHold "policies-hold"
             verifies: "every policy has its target, and no route leads past it"
             cause: "A policy has lost its target, or a route or a failover sends its traffic to a \
-                backend that lacks the policy."
-            remedy: "Restore the target, or delete the policy. For a backend, set the policy's \
-                `routedBackends`: `Enforce` extends it to the Services of its namespace, and \
-                `Exempt` accepts the gap. See docs/reference/routed-backends.md."
+                backend that lacks the policy. Or a host does not redirect a protected port."
+            remedy: "Restore the target, or delete the policy. Give a backend an equal policy, \
+                or accept the gap with `routedBackends`. See docs/reference/routed-backends.md."
         CertificatesValid "certificates-valid"
             verifies: "no workload certificate has expired"
             cause: "A workload's certificate has expired."

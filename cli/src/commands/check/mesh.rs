@@ -140,7 +140,7 @@ fn rollout(status: &api::StatusResponse) -> Finding {
     .or_warning()
 }
 
-/// The rollback window closes by itself, so it is a warning unless the operator holds the level.
+/// An unfinished upgrade is a warning, unless the operator holds the level.
 fn upgrade(survey: &Survey) -> Finding {
     const ID: CheckId = CheckId::UpgradeFinalized;
     let mut controllers = survey.controllers.iter();

@@ -2,6 +2,8 @@
 //!
 //! The controllers share the evaluation of policies, which takes its objects as JSON.
 
+use std::collections::BTreeSet;
+
 use cli_core::kubernetes::objects::Pod;
 use cli_core::util::json::ValueExt;
 use serde_json::{Value, json};
@@ -48,34 +50,25 @@ pub(super) fn check_meshed(policies: &[Value], meshed: &[&Pod], port: MtlsPort) 
     ]
 }
 
-/// Checks for policies that would block these pods if they had sidecars.
+/// Checks for policies that would block these pods if they had sidecars. A new mesh uses the
+/// application's ports, so a sidecar needs only the controllers besides.
 pub(super) fn check_unmeshed(policies: &[Value], pods: &[&Pod]) -> Finding {
-    let pods = Vec::from_iter(pods.iter().map(|pod| json!(pod)));
-    let mut offenders = Vec::new();
-    let for_some = pods.iter().flat_map(|pod| {
-        [Direction::Ingress, Direction::Egress].map(|direction| {
-            let isolation = Isolation::of(policies, pod, direction)?;
-            isolation.blocks(ports::MESH).is_none().then_some(())?;
-            let policy = isolation.lacks_mesh_port_for_some(&PortSet::default())?;
-            Some((
-                policy,
-                format!("{direction} to {} for some peers", ports::MESH),
-            ))
-        })
-    });
-    let for_all = pods.iter().flat_map(|pod| blocked_ports(policies, pod));
-    for (policy, traffic) in for_all.chain(for_some.flatten()) {
-        let entry = format!("{} ({traffic})", policy.qualified_name());
-        if !offenders.contains(&entry) {
-            offenders.push(entry);
+    let mut offenders = BTreeSet::new();
+    for pod in pods {
+        let pod = json!(pod);
+        if let Some(isolation) = Isolation::of(policies, &pod, Direction::Egress)
+            && let Some(policy) = isolation.blocks(ports::CONTROLLER_XDS)
+        {
+            offenders.insert(policy.qualified_name());
         }
     }
     Finding::from_offenders(
         CheckId::NetworkPolicies,
-        &offenders,
-        "no NetworkPolicy would block traffic between sidecars",
+        &Vec::from_iter(offenders),
+        "no NetworkPolicy would keep sidecars from the controllers",
         &format!(
-            "these NetworkPolicies block ports that sidecars need; before you inject sidecars, set `mtls.port: Application` in MeshSettings, and allow only the way to the controllers on TCP 4700 (see {GUIDE}). Allowing TCP 4743 instead opens every port of a pod"
+            "these NetworkPolicies would keep sidecars from the controllers; allow that egress on \
+             TCP 4700 before you inject sidecars (see {GUIDE})"
         ),
     )
     .or_warning()
@@ -329,13 +322,15 @@ mod tests {
         let pod = |namespace: &str| {
             typed(&json!({"metadata": {"namespace": namespace, "name": "web-1"}}))
         };
-        let deny =
-            json!({"metadata": {"namespace": "shop", "name": "deny"}, "spec": {"podSelector": {}}});
+        let deny = |direction: &str| {
+            let spec = json!({"podSelector": {}, "policyTypes": [direction]});
+            json!({"metadata": {"namespace": "shop", "name": "deny"}, "spec": spec})
+        };
         let (one, two, other) = (pod("shop"), pod("shop"), pod("bank"));
-        let finding = check_unmeshed(&[deny], &[&one, &two, &other]);
+        let finding = check_unmeshed(&[deny("Egress")], &[&one, &two, &other]);
         assert!(finding.passed() && finding.is_warning(), "{finding:?}");
-        let start = "shop/deny (ingress to 4743): ";
-        assert!(finding.detail.starts_with(start), "{finding:?}");
+        assert!(finding.detail.starts_with("shop/deny: "), "{finding:?}");
+        assert!(!check_unmeshed(&[deny("Ingress")], &[&one]).is_warning());
         assert!(!check_unmeshed(&[], &[&one]).is_warning());
     }
 }

@@ -51,7 +51,9 @@ pub(in crate::commands) async fn run(
     if args.by_path {
         let response = traffic::fetch(cluster, &request, printer).await?;
         let operations = operations::operations(&response.rows, &namespace, false);
-        if operations.iter().any(|it| it.operation.is_empty()) {
+        if response.has_hidden_paths {
+            eprint(traffic::HIDDEN_PATHS);
+        } else if operations.iter().any(|it| it.operation.is_empty()) {
             eprint(
                 "a row without a request has the paths beyond the limit or older than 15 minutes, and the traffic of clients that report no paths",
             );

@@ -111,6 +111,8 @@ pub(in crate::commands) enum UpgradePhase {
     InProgress,
     /// All controllers are upgraded, and the operator holds the feature level.
     Held,
+    /// All controllers are upgraded, and finalizing would change traffic.
+    Blocked,
     /// All controllers are upgraded, and the rollback window is open.
     Pending,
     Finalized,
@@ -125,6 +127,8 @@ pub(in crate::commands) struct UpgradeView {
     target_level: u32,
     older_controllers: Vec<String>,
     held: bool,
+    /// The number of findings of the check `finalization`, if it is known.
+    pending_changes: Option<u32>,
     /// RFC 3339.
     finalizes_at: Option<String>,
 }
@@ -149,6 +153,8 @@ impl UpgradeView {
             UpgradePhase::InProgress
         } else if upgrade.held {
             UpgradePhase::Held
+        } else if upgrade.pending_changes.is_some_and(|count| count > 0) {
+            UpgradePhase::Blocked
         } else {
             UpgradePhase::Pending
         };
@@ -158,6 +164,7 @@ impl UpgradeView {
             target_level: upgrade.target_level,
             older_controllers: upgrade.older_controllers.clone(),
             held: upgrade.held,
+            pending_changes: upgrade.pending_changes,
             finalizes_at: (upgrade.finalizes_at != 0).then(|| format_time(upgrade.finalizes_at)),
         })
     }
@@ -177,6 +184,22 @@ impl UpgradeView {
             UpgradePhase::Held => format!(
                 "feature level {level} is held by the label {HOLD_LABEL} of MeshSettings; the upgrade to level {target} can be rolled back while the label is set"
             ),
+            UpgradePhase::Blocked => format!(
+                "the upgrade to feature level {target} would change traffic, so it waits, and can \
+                 be rolled back, while the check `finalization` has findings ({} at the last \
+                 count, in all namespaces); follow their advice in `maille check`, or accept them \
+                 with `maille upgrade finalize`",
+                self.pending_changes.unwrap_or_default()
+            ),
+            UpgradePhase::Pending
+                if self.pending_changes.is_none() && self.finalizes_at.is_none() =>
+            {
+                format!(
+                    "the upgrade to feature level {target} can be rolled back until you run `maille \
+                 upgrade finalize`; it is not finalized by itself until the findings of the check \
+                 `finalization` are counted, which needs the proxies of hosts to be connected"
+                )
+            }
             UpgradePhase::Pending => format!(
                 "the upgrade to feature level {target} can be rolled back until you run `maille upgrade finalize`, an object needs that level, or {}",
                 self.finalizes_at.as_ref().map_or_else(
@@ -223,5 +246,28 @@ mod tests {
         assert_eq!(view.phase, UpgradePhase::Pending);
         assert_eq!(view.finalizes_at, Some(format_time(60)));
         assert!(UpgradeView::new(statuses[2..].iter()).is_none());
+    }
+
+    #[test]
+    fn pending_changes_block_the_upgrade() {
+        let view = |pending_changes| {
+            let upgrade = api::UpgradeStatus {
+                target_level: LEVEL,
+                pending_changes,
+                ..Default::default()
+            };
+            let status = api::StatusResponse {
+                feature_level: OLDEST_SERVED_LEVEL,
+                upgrade: Some(upgrade),
+                ..Default::default()
+            };
+            UpgradeView::new([status].iter()).expect("a controller reports it")
+        };
+        assert_eq!(view(Some(0)).phase, UpgradePhase::Pending);
+        let text = view(Some(2)).describe();
+        assert!(
+            text.contains("`finalization` has findings (2 at the last count"),
+            "{text}"
+        );
     }
 }

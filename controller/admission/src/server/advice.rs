@@ -194,8 +194,23 @@ mod tests {
     #[test]
     fn a_route_that_leads_past_a_policy_causes_a_warning() {
         let mut log = TestLog::new();
-        let policy = "{apiVersion: maille.dev/v1alpha1, kind: RateLimitPolicy, metadata: {name: p}, spec: {targetRef: {name: web}, total: {requests: 1}}}";
-        let objects = [&*service("web"), &service("next"), policy].concat();
+        let policy = |name: &str| {
+            let issuer = json!({"issuer": name, "audiences": ["a"], "jwksUrl": "https://a.test/k"});
+            let policy = json!({
+                "apiVersion": Kind::JwtPolicy.api_version(), "kind": "JWTPolicy",
+                "metadata": {"name": name},
+                "spec": {"targetRef": {"name": name}, "issuers": [issuer]},
+            });
+            format!("---\n{policy}\n")
+        };
+        // The canary keeps its own policy, which has another issuer.
+        let objects = [
+            service("web"),
+            service("next"),
+            policy("web"),
+            policy("next"),
+        ]
+        .concat();
         log.put(&objects).into_result().unwrap();
         let backends = json!([{"name": "web", "port": 80}, {"name": "next", "port": 80}]);
         for parent in [
@@ -209,7 +224,7 @@ mod tests {
             });
             let edit = Edit::Written(k8s::validate(&route, &log.state).subject.unwrap());
             let warnings = review_edit(&log.state, &Value::Null, &route, edit).findings;
-            let expected = "RateLimitPolicy default/p protects to port 80 of Service default/next";
+            let expected = "JWTPolicy default/web protects to port 80 of Service default/next";
             assert!(
                 warnings.iter().any(|it| it.text.contains(expected)),
                 "{warnings:?}"

@@ -9,9 +9,11 @@ use super::AdmissionServer;
 use super::advice::Edit;
 use crate::inject::Injector;
 use crate::review::{AdmissionRequest, AdmissionResponse};
+use controller_core::consensus::FinalizeError;
 use controller_core::util::analysis;
 use controller_k8s::{self as k8s, ValidationResult};
 use controller_model::State;
+use controller_model::upgrade::FINALIZATION_WARNING;
 
 impl AdmissionServer {
     /// Validates an object. One that is deleted or terminating is always allowed.
@@ -42,12 +44,27 @@ impl AdmissionServer {
         if !result.errors.is_empty() {
             return review.deny(result.errors.join("; ")).warn(result.warnings);
         }
+        if result.needs_finalization {
+            let pending_changes = self.mesh.consensus.pending_changes();
+            result.warnings.push(finalization_warning(pending_changes));
+        }
         if let Some(object) = result.subject {
             result.warnings = self
                 .advise(review, Edit::Written(object), result.warnings, deadline)
                 .await;
         }
         review.allow().warn(result.warnings)
+    }
+}
+
+/// Says whether an object that needs a higher feature level finalizes the upgrade, or waits.
+fn finalization_warning(pending_changes: Option<usize>) -> String {
+    match pending_changes {
+        None | Some(0) => format!("spec: {FINALIZATION_WARNING}"),
+        Some(count) => format!(
+            "spec: needs a higher feature level, and has no effect yet, because {}",
+            FinalizeError::PendingChanges(count)
+        ),
     }
 }
 
@@ -58,6 +75,7 @@ pub(super) fn validate_resource(before: &Value, after: &Value, state: &State) ->
         result.subject = None;
         tolerate(&mut result, &k8s::validate(before, state).errors);
     }
+    result.reject_omissions(before, state);
     result
 }
 
@@ -113,5 +131,25 @@ mod tests {
         assert_eq!(check(&policy("1s"), &policy("1s")), (0, false));
         assert_eq!(check(&policy("1s"), &policy("soon")), (1, false));
         assert_eq!(check(&policy("soon"), &policy("soon")), (0, false));
+    }
+
+    #[test]
+    fn settings_that_omit_a_protection_are_rejected() {
+        let settings = |spec: Value| {
+            json!({
+                "apiVersion": "maille.dev/v1alpha1", "kind": "MeshSettings",
+                "metadata": {"name": "default"}, "spec": spec,
+            })
+        };
+        let strict = settings(json!({"mtls": {"mode": "Strict"}}));
+        let other = settings(json!({"dns": {"ttl": "9s"}}));
+        let named = settings(json!({"mtls": {"mode": "Permissive"}, "dns": {"ttl": "9s"}}));
+        let errors = |before, after| validate_resource(before, after, &State::default()).errors;
+        let found = errors(&strict, &other);
+        assert!(found.concat().starts_with("spec.mtls.mode: "), "{found:?}");
+        let empty = settings(json!({}));
+        for (before, after) in [(&strict, &named), (&strict, &empty), (&Value::Null, &other)] {
+            assert_eq!(errors(before, after), [""; 0], "{after}");
+        }
     }
 }

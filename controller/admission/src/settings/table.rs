@@ -427,8 +427,8 @@ pub(super) const SETTINGS: &[Setting] = &[
         ["http", "unreachableTimeout"],
         |text| duration(text, PEER_TIMEOUT),
         "duration, from `5s` to `15m`",
-        "`5s`",
-        "How long an outbound request waits while the server's host is unreachable."
+        "none",
+        "How long an outbound request waits while the server's host is unreachable. Without it, the request waits until the endpoint is also removed."
     ),
     native_only!(
         "tcp-dead-peer-timeout",

@@ -17,7 +17,7 @@ use controller_model::policies::egress::external_name;
 use controller_model::policies::hops::Hop;
 use controller_model::policies::policy_attachment::target_key;
 use controller_model::policies::server_policy::ServerPolicy;
-use controller_model::{Kind, ObjectKey};
+use controller_model::{Kind, Mesh, ObjectKey};
 
 impl<'a> BypassFinder<'a> {
     /// Returns how a hop leads traffic past a policy, unless the policy accepts that.
@@ -139,7 +139,7 @@ impl<'a> BypassFinder<'a> {
         if servers.is_empty() {
             let is_new = !mesh.services().contains_key(backend);
             let is_local = backend.namespace == policy.name.namespace;
-            let is_covered = is_local && (policy.is_extended() || policy.covers_namespace());
+            let is_covered = is_local && (mesh.is_extended(policy) || policy.covers_namespace());
             return (is_new && !is_covered).then_some(Cause::Unknown);
         }
         let mut others = servers
@@ -162,7 +162,7 @@ impl<'a> BypassFinder<'a> {
             Cause::Unknown
         } else if !mesh.can_extend(policy, hop) {
             Cause::OutOfReach
-        } else if would_extension_help(policy, sources, &servers) {
+        } else if would_extension_help(mesh, policy, sources, &servers) {
             Cause::NotExtended
         } else {
             Cause::OtherPolicy
@@ -188,18 +188,20 @@ impl<'a> BypassFinder<'a> {
         };
         (policy.is_allow() && servers.iter().any(denies)).then(|| Cause::Closed {
             can_extend: self.mesh.can_extend(policy, hop)
-                && would_extension_help(policy, sources, &servers),
+                && would_extension_help(self.mesh, policy, sources, &servers),
         })
     }
 }
 
 /// Returns whether `routedBackends: Enforce` would make the servers treat requests as `sources` do.
+/// That is possible only until the upgrade is finalized, which makes that value the default.
 fn would_extension_help(
+    mesh: &Mesh,
     policy: &ServerPolicy<'_>,
     sources: &[Server<'_>],
     servers: &[Server<'_>],
 ) -> bool {
-    !policy.is_extended()
+    !mesh.is_extended(policy)
         && servers.iter().all(|server| {
             let is_blocked = !server.enforces(policy)
                 && server.policies().any(|own| own.blocks_extension(policy));

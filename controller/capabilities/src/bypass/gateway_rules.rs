@@ -54,6 +54,7 @@ pub(super) fn find_overlaps(mesh: &Mesh, gateway: &Name) -> Vec<Bypass> {
             rule: Some(rule),
             parents: Vec::new(),
             siblings: Vec::new(),
+            previews: Vec::new(),
             is_inbound: true,
             backend: overlap.backend,
         };

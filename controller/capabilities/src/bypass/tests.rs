@@ -4,8 +4,10 @@
 mod random;
 
 use super::*;
+use controller_model::policies::defaults::POLICY_DEFAULTS_LEVEL;
 use controller_model::testing::{TestLog, instance};
 use controller_model::{Command, Instance, MeshMode};
+use xds_api::node::LEVEL;
 
 const JWT: &str = "issuers: [{issuer: a, audiences: [web], jwksUrl: 'https://a.test/keys'}]";
 const OTHER_JWT: &str = "issuers: [{issuer: b, audiences: [web], jwksUrl: 'https://b.test/keys'}]";
@@ -52,12 +54,12 @@ fn split(parents: &str, names: &[&str]) -> String {
 }
 
 fn mesh(objects: &[String]) -> Mesh {
-    log(objects).state.mesh().clone()
+    log(LEVEL, objects).state.mesh().clone()
 }
 
 /// `v1` selects the workload of `web` by another label, `idle` has none, and `bare` no sidecar.
-fn log(objects: &[String]) -> TestLog {
-    let mut log = TestLog::new();
+fn log(level: u32, objects: &[String]) -> TestLog {
+    let mut log = TestLog::at_level(level);
     let services = [
         ("web", "app: web", 8080),
         ("v1", "version: web", 8080),
@@ -108,8 +110,20 @@ fn log(objects: &[String]) -> TestLog {
 /// Checks that the objects have one bypass for each expected text.
 #[track_caller]
 fn check(objects: &[String], expected: &[&str]) {
-    let mesh = mesh(objects);
-    let found = BypassFinder::new(&mesh).touching(|_| true);
+    check_mesh(&mesh(objects), expected);
+}
+
+/// Checks that the objects have these bypasses until the upgrade is finalized, and then none.
+#[track_caller]
+fn check_until_finalized(objects: &[String], expected: &[&str]) {
+    let earlier = log(POLICY_DEFAULTS_LEVEL - 1, objects);
+    check_mesh(earlier.state.mesh(), expected);
+    check(objects, &[]);
+}
+
+#[track_caller]
+fn check_mesh(mesh: &Mesh, expected: &[&str]) {
+    let found = BypassFinder::new(mesh).touching(|_| true);
     let found: Vec<String> = found.iter().map(|it| it.describe(|_| true)).collect();
     let mut pairs = found.iter().zip(expected);
     assert!(
@@ -122,14 +136,16 @@ fn check(objects: &[String], expected: &[&str]) {
 fn a_backend_is_reported_unless_its_workloads_enforce_the_policy() {
     let jwt = || policy(Kind::JwtPolicy, "web", JWT);
     for (backend, expected) in [
-        ("next", &["shop/next, which does not enforce it; set"][..]),
-        ("idle", &["shop/idle, which does not enforce it; set"]),
-        ("bare", &["without a sidecar"]),
+        ("bare", &["without a sidecar"][..]),
         ("bank/vault", &["cannot be extended"]),
         ("v1", &[]),
         ("subset", &[]),
     ] {
         check(&[jwt(), split(OF_WEB, &["web", backend])], expected);
+    }
+    for backend in ["next", "idle"] {
+        let objects = [jwt(), split(OF_WEB, &["web", backend])];
+        check_until_finalized(&objects, &["does not enforce it; set"]);
     }
 }
 
@@ -160,10 +176,13 @@ fn an_equal_policy_of_the_backend_closes_the_gap() {
         for backend in ["next", "bank/vault"] {
             let base = [policy(kind, "web", spec), split(OF_WEB, &[backend])];
             check(&[&base[..], &[policy(kind, backend, spec)]].concat(), &[]);
-            check(
-                &[&base[..], &[policy(kind, backend, weaker)]].concat(),
-                &[backend],
-            );
+            let objects = [&base[..], &[policy(kind, backend, weaker)]].concat();
+            if kind == Kind::RateLimitPolicy && backend == "next" {
+                // The extended limit applies beside the backend's own.
+                check_until_finalized(&objects, &[backend]);
+            } else {
+                check(&objects, &[backend]);
+            }
         }
     }
 }
@@ -212,7 +231,7 @@ fn a_rule_for_a_port_number_is_compared_on_both_ports() {
 fn selectors_and_whole_namespaces_are_protected_too() {
     let authorize = |spec: &str| object(Kind::AuthorizationPolicy, "web", spec);
     let selector = format!("selector: {{matchLabels: {{app: web}}}}, {FROM_SHOP}");
-    check(
+    check_until_finalized(
         &[authorize(&selector), split(OF_WEB, &["next"])],
         &["shop/next"],
     );
@@ -220,7 +239,7 @@ fn selectors_and_whole_namespaces_are_protected_too() {
         &[authorize(&enforcing(&selector)), split(OF_WEB, &["next"])],
         &[],
     );
-    check(
+    check_until_finalized(
         &[authorize(&selector), split(OF_WEB, &["idle"])],
         &["no workloads yet"],
     );
@@ -230,7 +249,7 @@ fn selectors_and_whole_namespaces_are_protected_too() {
     );
     // Flagger relabels the stable version, so that the selector matches only the canary.
     let of_next = "parentRefs: [{kind: Service, name: next}]";
-    check(
+    check_until_finalized(
         &[authorize(&selector), split(of_next, &["next", "web"])],
         &["shop/next"],
     );
@@ -246,7 +265,7 @@ fn a_gateways_canary_is_one_of_the_same_path() {
         object(Kind::HttpRoute, "split", &spec)
     };
     let by_header = || route("{headers: [{name: x-canary, value: 'yes'}]}");
-    check(&[jwt(), by_header()], &["shop/next"]);
+    check_until_finalized(&[jwt(), by_header()], &["shop/next"]);
     check(&[jwt(), route("{path: {value: /static}}")], &[]);
     let at_gateway = format!("targetRef: {{kind: Gateway, name: edge}}, {JWT}");
     check(
@@ -273,6 +292,28 @@ fn another_namespace_cannot_extend_a_policy_or_learn_its_name() {
         text.contains("one JWTPolicy of the namespace `shop`"),
         "{text}"
     );
+}
+
+#[test]
+fn a_policy_is_not_extended_to_another_namespace() {
+    let objects = [
+        policy(Kind::JwtPolicy, "web", JWT),
+        split(OF_WEB, &["web", "bank/vault"]),
+    ];
+    let mesh = mesh(&objects);
+    let policies = mesh.policies_of(&Name::new("bank", "vault"));
+    assert!(policies.candidates.is_empty());
+}
+
+#[test]
+fn a_backend_may_have_a_stricter_policy_unless_the_extension_is_requested() {
+    let own = policy(Kind::AuthorizationPolicy, "next", FROM_SHOP);
+    let objects = |spec: &str| {
+        let open = policy(Kind::AuthorizationPolicy, "web", spec);
+        [open, own.clone(), split(OF_WEB, &["next"])]
+    };
+    check(&objects("rules: [{}]"), &[]);
+    check(&objects(&enforcing("rules: [{}]")), &["has other policies"]);
 }
 
 #[test]
@@ -323,7 +364,7 @@ fn a_service_without_a_selector_is_protected_only_by_extension() {
         (Kind::JwtPolicy, JWT),
         (Kind::AuthorizationPolicy, FROM_SHOP),
     ] {
-        check(&[policy(kind, "apex", spec), route()], &["shop/next"]);
+        check_until_finalized(&[policy(kind, "apex", spec), route()], &["shop/next"]);
         check(&[policy(kind, "apex", &enforcing(spec)), route()], &[]);
     }
 }
@@ -338,13 +379,14 @@ fn another_route_that_takes_a_protected_routes_requests_is_reported() {
     let by_header = "matches: [{path: {value: /admin}, headers: [{name: x-canary, value: a}]}]";
     let rewrite = "filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /v2}}}]";
     for (parents, rule, backend, expected) in [
+        (OF_WEB, matching("/admin/users"), "next", &[][..]),
         (
             OF_WEB,
             matching("/admin/users"),
-            "next",
-            &["does not enforce it; set"][..],
+            "bare",
+            &["without a sidecar"],
         ),
-        (OF_WEB, matching("/administrators"), "next", &[]),
+        (OF_WEB, matching("/administrators"), "bare", &[]),
         (
             OF_WEB,
             format!("{by_header}, {rewrite}"),

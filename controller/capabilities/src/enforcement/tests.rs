@@ -223,3 +223,53 @@ fn an_envoy_in_front_of_http1_is_reported_for_policies_about_requests() {
         }
     }
 }
+
+#[test]
+fn old_proxies_are_named_for_retries_that_must_spare_a_post() {
+    let policy =
+        |on: &str| format!("targetRef: {{name: web}}, retries: {{attempts: 1, on: [{on}]}}");
+    check(&[("TrafficPolicy", &policy("5xx"))], "", "old");
+    check(&[("TrafficPolicy", &policy("unavailable"))], "", "");
+    let route = |condition: &str| {
+        let rule =
+            format!("matches: [{condition}], retry: {{}}, backendRefs: [{{name: web, port: 80}}]");
+        format!("parentRefs: [{{kind: Service, name: web, port: 80}}], rules: [{{{rule}}}]")
+    };
+    check(&[("HTTPRoute", &route("{}"))], "", "old");
+    check(&[("HTTPRoute", &route("{method: POST}"))], "", "");
+}
+
+#[test]
+fn clients_without_backend_tls_are_named_only_for_unmeshed_endpoints() {
+    let tls = "targetRefs: [{kind: Service, name: web}], validation: {hostname: web.test, wellKnownCACertificates: System}";
+    check(&[("BackendTLSPolicy", tls)], "", "");
+
+    let (mut log, proxies) = mesh();
+    let unmeshed = "{apiVersion: maille.dev/v1alpha1, kind: Workload, metadata: {name: legacy, namespace: shop, labels: {app: web}}, spec: {addresses: [10.0.9.9], ports: [{port: 8080}]}}";
+    log.put(unmeshed).into_result().unwrap();
+    let policy = store(&mut log, &[("BackendTLSPolicy", tls)]);
+    let gaps = proxies.gaps(log.state.mesh(), &policy);
+    let found = gaps
+        .iter()
+        .map(|gap| (&*gap.workloads[0].name, gap.denies()));
+    assert_eq!(Vec::from_iter(found), [("grpc", true), ("old", false)]);
+}
+
+#[test]
+fn a_rate_limit_on_an_undeclared_port_is_reported() {
+    for (declaration, is_reported) in [("", true), (", appProtocol: http", false)] {
+        let (mut log, proxies) = mesh_with(Protocol::Detect);
+        let services = SERVICES.replace(", appProtocol: http", declaration);
+        log.put(&services).into_result().unwrap();
+        let spec = "targetRef: {name: web, port: 80}, total: {requests: 1}";
+        let policy = store(&mut log, &[("RateLimitPolicy", spec)]);
+        let mesh = log.state.mesh();
+        let gaps = proxies.gaps(mesh, &policy);
+        let has_envoy = gaps.iter().any(|gap| gap.client == LimitedClient::Envoy);
+        assert_eq!(has_envoy, is_reported);
+        assert_eq!(
+            mesh.versionless_changes(&|_| true).len(),
+            usize::from(is_reported)
+        );
+    }
+}

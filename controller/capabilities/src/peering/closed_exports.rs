@@ -110,7 +110,7 @@ impl Export<'_> {
     ) -> bool {
         let settings = self.mesh.settings().map(|it| &it.object.spec);
         let mut needs_rule =
-            settings.is_some_and(|it| it.default_authorization == DefaultAuthorization::Deny);
+            settings.is_some_and(|it| it.default_authorization == Some(DefaultAuthorization::Deny));
         let (mut allowing, mut denying) = (Vec::new(), Vec::new());
         for policy in self.policies.iter().filter(|it| !it.is_audit()) {
             let ServerSpec::Authorization(AuthorizationPolicySpec { action, rules, .. }) =

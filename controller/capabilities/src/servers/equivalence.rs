@@ -5,10 +5,11 @@ use super::copies::has_same_effect;
 use controller_model::Mesh;
 use controller_model::kinds::Action;
 use controller_model::kinds::authorization_policy::{Operation, Source};
+use controller_model::kinds::policy_target::RoutedBackends;
 use controller_model::policies::server_policy::{ServerPolicy, ServerSpec};
 
 /// One pair of the `from` and `to` of an authorization rule, without its ports.
-type PortRule = (Source, Operation);
+pub type PortRule = (Source, Operation);
 
 /// Returns whether a policy can reject any traffic of a server that it applies to.
 pub fn restricts(policy: &ServerPolicy<'_>, server: &Server<'_>) -> bool {
@@ -51,6 +52,18 @@ pub fn stays_closed(mesh: &Mesh, former: &Server<'_>, server: &Server<'_>) -> bo
     let mut allowing = server.policies().filter(|policy| policy.is_allow());
     is_closed(mesh, server)
         && allowing.all(|policy| policy.allows_nothing() || former.enforces(policy))
+}
+
+/// Returns whether the `Allow` policies of `wide` admit all that those of `narrow` do.
+pub fn admits_all_of(mesh: &Mesh, wide: &Server<'_>, narrow: &Server<'_>) -> bool {
+    let admitted = |server: &Server<'_>| {
+        if is_closed(mesh, server) {
+            rules(server.policies(), Action::Allow, server.port)
+        } else {
+            vec![PortRule::default()]
+        }
+    };
+    is_subset(&admitted(narrow), &admitted(wide))
 }
 
 /// Returns whether a server denies every request of every client.
@@ -109,12 +122,16 @@ fn admits_no_more(
         return true;
     }
     // A requested extension that does not happen would reject the canary's clients unannounced.
-    let is_extended = !policy.is_extended() || is_subset(&own(source), &all(backend));
+    // Without that request, a backend's own policy is meant to be stricter.
+    let is_requested = policy
+        .routed_backends()
+        .is_some_and(RoutedBackends::extends);
+    let is_extended = !is_requested || is_subset(&own(source), &all(backend));
     is_closed(mesh, backend) && is_extended && is_subset(&all(backend), &all(source))
 }
 
 /// Expands the rules with an action that apply to a port.
-fn rules<'p, 'a: 'p>(
+pub fn rules<'p, 'a: 'p>(
     policies: impl IntoIterator<Item = &'p ServerPolicy<'a>>,
     action: Action,
     port: u16,
@@ -154,7 +171,7 @@ fn or_any<T: Clone + Default>(entries: &[T]) -> Vec<T> {
 }
 
 /// Returns whether `outer` matches all that `inner` does, as far as their text shows.
-fn is_subset(inner: &[PortRule], outer: &[PortRule]) -> bool {
+pub fn is_subset(inner: &[PortRule], outer: &[PortRule]) -> bool {
     let includes = |(from, to): &PortRule, rule: &PortRule| {
         (*from == rule.0 || *from == Source::default())
             && (*to == rule.1 || *to == Operation::default())

@@ -45,6 +45,8 @@ const KEEP_ISSUANCE: Duration = Duration::from_secs(90 * 24 * 3600);
 /// Ten years exceeds any retention policy. Records retained for under an hour would go unseen.
 const KEEP_ISSUANCE_RANGE: RangeInclusive<Duration> =
     Duration::from_secs(3600)..=Duration::from_secs(87_600 * 3600);
+/// A daily schedule, with time for its random delay and for the backup itself.
+const BACKUP_MAX_AGE: Duration = Duration::from_secs(26 * 3600);
 /// Any schedule up to a yearly one.
 const BACKUP_AGE_RANGE: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(365 * 24 * 3600);
@@ -131,7 +133,7 @@ fn read(mut file: FieldReader, host: &str) -> Option<Config> {
         leaf_lifetime_seconds: leaf_lifetime.unwrap_or(LEAF_LIFETIME).as_secs(),
         renew_expired_for_seconds: renew_expired_for.unwrap_or(RENEW_EXPIRED_FOR).as_secs(),
         keep_issuance_seconds: keep_issuance.unwrap_or(KEEP_ISSUANCE).as_secs(),
-        backup_max_age_seconds: backup_max_age.unwrap_or_default().as_secs(),
+        backup_max_age_seconds: backup_max_age.unwrap_or(BACKUP_MAX_AGE).as_secs(),
         root,
         external_ca,
         bundle_endpoint,

@@ -45,6 +45,7 @@ impl FakeConsensus {
             trust_domain: "mesh.local".to_owned(),
             incarnation: 1,
             founding_id: String::new(),
+            defaults_to_application_ports: false,
         }));
         fake.write(Command::SetLevel(SetLevel { level }));
         Arc::new(fake)
@@ -116,7 +117,7 @@ impl LeaderConsensus for FakeConsensus {
         self.propose(proposal)
     }
 
-    fn finalize_upgrade(&self, _: String) -> BoxFuture<'static, Result<u32, FinalizeError>> {
+    fn finalize_implicitly(&self, _: String) -> BoxFuture<'static, Result<u32, FinalizeError>> {
         let previous = self.current().mesh().level();
         self.write(Command::SetLevel(SetLevel { level: LEVEL }));
         Box::pin(async move { Ok(previous) })

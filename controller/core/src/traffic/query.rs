@@ -15,7 +15,7 @@ use super::history::{History, has_errors};
 use super::series::{Series, Share};
 use super::slot::{Millis, Slot};
 use super::table::Clock;
-use super::view::{FlowView, Visibility};
+use super::view::{FlowView, TrafficAccess};
 use controller_model::Mesh;
 
 const DEFAULT_WINDOW_SECONDS: u32 = 60;
@@ -51,7 +51,7 @@ pub fn validate_request(mut request: TrafficRequest) -> Result<TrafficRequest, S
 pub(super) struct Query<'a> {
     mesh: &'a Mesh,
     request: &'a TrafficRequest,
-    visibility: &'a Visibility,
+    access: &'a TrafficAccess,
     clock: Clock,
     /// The times of the timeline, oldest first, as Unix seconds and on the table's clock.
     points: Vec<(i64, Millis)>,
@@ -60,6 +60,7 @@ pub(super) struct Query<'a> {
 /// A series that matches, with its counts in the window.
 struct Selected {
     row: Flow,
+    has_hidden_path: bool,
     share: Share,
     stats: TrafficStats,
     errors_since: Option<Millis>,
@@ -69,7 +70,7 @@ impl<'a> Query<'a> {
     pub(super) fn new(
         mesh: &'a Mesh,
         request: &'a TrafficRequest,
-        visibility: &'a Visibility,
+        access: &'a TrafficAccess,
         clock: Clock,
         timeline_end: i64,
     ) -> Self {
@@ -82,7 +83,7 @@ impl<'a> Query<'a> {
         Self {
             mesh,
             request,
-            visibility,
+            access,
             clock,
             points: (0..count.unwrap_or(0)).rev().map(point).collect(),
         }
@@ -134,6 +135,9 @@ impl<'a> Query<'a> {
             }
         }
         for it in selected.into_values() {
+            if it.has_hidden_path && it.stats != TrafficStats::default() {
+                totals.note_hidden_path();
+            }
             let since = it.errors_since.filter(|_| has_errors(&it.stats));
             let since = since.map(|since| (self.clock.unix_now - (self.clock.now - since)) / 1_000);
             totals.add_counts(it.row, it.stats, window.end - window.start, since);
@@ -167,7 +171,7 @@ impl<'a> Query<'a> {
         let (mesh, request) = (self.mesh, self.request);
         let share = series.share(request.perspective(), &history.party)?;
         let view = FlowView::new(
-            self.visibility,
+            &self.access.traffic,
             &history.party,
             series.direction,
             &series.flow,
@@ -176,8 +180,17 @@ impl<'a> Query<'a> {
         let is_match = request.from.iter().all(|from| view.is_from(mesh, from))
             && request.to.iter().all(|to| view.is_to(mesh, to))
             && request.either.iter().all(is_either);
-        is_match.then(|| Selected {
-            row: group::row_key(request, &view),
+        if !is_match {
+            return None;
+        }
+        let mut row = group::row_key(request, &view);
+        let has_hidden_path = !row.operation.is_empty() && view.has_hidden_path(&self.access.paths);
+        if has_hidden_path {
+            row.operation.clear();
+        }
+        Some(Selected {
+            row,
+            has_hidden_path,
             share,
             stats: TrafficStats::default(),
             errors_since,

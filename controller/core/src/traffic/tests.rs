@@ -21,7 +21,7 @@ use xds_api::maille::v1::{
 use super::history::History;
 use super::query::Query;
 use super::table::Clock;
-use super::{Series, TrafficTotals, Visibility, validate_request};
+use super::{Series, TrafficAccess, TrafficTotals, Visibility, validate_request};
 use controller_model::testing::TestLog;
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -103,7 +103,7 @@ struct Scenario {
     /// The histories of each controller.
     controllers: Vec<Vec<History>>,
     request: TrafficRequest,
-    visibility: Visibility,
+    access: TrafficAccess,
     /// The time of the query in seconds, both since the controllers started and as Unix time.
     now: i64,
 }
@@ -114,7 +114,7 @@ impl Scenario {
         Self {
             controllers: vec![histories],
             request: grouped_by(Granularity::Workload),
-            visibility: Visibility::default(),
+            access: TrafficAccess::all(),
             now,
         }
     }
@@ -127,13 +127,7 @@ impl Scenario {
             unix_now: self.now * 1_000,
             interval: 10_000,
         };
-        let query = Query::new(
-            log.state.mesh(),
-            &request,
-            &self.visibility,
-            clock,
-            self.now,
-        );
+        let query = Query::new(log.state.mesh(), &request, &self.access, clock, self.now);
         let mut merged = TrafficTotals::new(&request, INTERVAL);
         for histories in &self.controllers {
             let mut totals = TrafficTotals::new(&request, INTERVAL);

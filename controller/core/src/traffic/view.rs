@@ -3,6 +3,7 @@
 
 use std::sync::LazyLock;
 
+use xds_api::maille::v1::flow::Protocol;
 use xds_api::maille::v1::party::Kind;
 use xds_api::maille::v1::{Direction, Flow, Party, TrafficSelector};
 
@@ -19,7 +20,32 @@ static HIDDEN: LazyLock<Party> = LazyLock::new(|| Party {
 #[derive(Debug, Clone, Default)]
 pub struct Visibility(pub Vec<String>);
 
+/// The parts of the traffic statistics that a user may see.
+#[derive(Debug, Clone)]
+pub struct TrafficAccess {
+    /// The namespaces whose traffic is visible.
+    pub traffic: Visibility,
+    /// The namespaces that the user may tap. A path template can contain a secret, as a tap can.
+    pub paths: Visibility,
+}
+
+impl TrafficAccess {
+    /// Returns the access to all namespaces and their paths.
+    pub fn all() -> Self {
+        Self {
+            traffic: Visibility::default(),
+            paths: Visibility::default(),
+        }
+    }
+}
+
 impl Visibility {
+    /// Returns the visibility of no namespace.
+    pub fn none() -> Self {
+        // Not a valid name, whereas an empty list would mean all namespaces.
+        Self(vec!["-".to_owned()])
+    }
+
     /// Returns whether every namespace of `other` is visible.
     pub fn covers(&self, other: &Self) -> bool {
         self.0.is_empty() || (!other.0.is_empty() && other.0.iter().all(|it| self.includes(it)))
@@ -102,6 +128,14 @@ impl<'a> FlowView<'a> {
             audit: self.audit.to_owned(),
             ..self.flow.clone()
         }
+    }
+
+    /// Returns whether the operation is a path template, and neither end is in `paths`. A gRPC
+    /// method is part of an API, and so has no data.
+    pub(super) fn has_hidden_path(&self, paths: &Visibility) -> bool {
+        self.flow.protocol() != Protocol::Grpc
+            && !paths.includes(&self.client.namespace)
+            && !paths.includes(&self.server.namespace)
     }
 
     /// Gives `party` the identity of `end`, if the flow used it.

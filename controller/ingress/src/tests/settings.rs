@@ -49,6 +49,16 @@ fn the_documented_logins_work() {
 }
 
 #[test]
+fn only_non_idempotent_extends_retries_to_all_methods() {
+    for (conditions, expected) in [("http_503", None), ("http_503 non_idempotent", Some("all"))] {
+        let objects = single(&[("proxy-next-upstream", conditions)]).objects;
+        let mut labels = objects.iter().map(|object| &object["metadata"]["labels"]);
+        let label = labels.find_map(|labels| labels["maille.dev/retry-methods"].as_str());
+        assert_eq!(label, expected, "{conditions}");
+    }
+}
+
+#[test]
 fn only_four_shapes_of_snippet_are_translated() {
     let (own, server) = ("configuration-snippet", "server-snippet");
     for annotation in [

@@ -23,6 +23,8 @@ pub(crate) struct DeployedGateway {
     pub(crate) addresses: Vec<Value>,
     /// The reason and the message of `Programmed=False`, if the Gateway cannot serve as requested.
     pub(crate) problem: Option<(&'static str, String)>,
+    /// Whether the Service is a load balancer with `externalTrafficPolicy: Cluster`.
+    pub(crate) has_cluster_policy: bool,
 }
 
 impl DeployedGateway {
@@ -70,8 +72,15 @@ impl DeployedGateway {
             uid: uid.to_owned(),
             addresses: addresses.map(|text| status_address(text)).collect(),
             problem,
+            has_cluster_policy: has_cluster_policy(service),
         }
     }
+}
+
+/// Returns whether a Service is a load balancer with `externalTrafficPolicy: Cluster`.
+pub(super) fn has_cluster_policy(service: &Value) -> bool {
+    let spec = &service["spec"];
+    spec["type"] == "LoadBalancer" && spec["externalTrafficPolicy"] == "Cluster"
 }
 
 /// Returns a Service's addresses outside the cluster: its load balancer's, and its external IPs.

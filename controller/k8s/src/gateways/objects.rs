@@ -12,7 +12,7 @@ use crate::client::resource_policy::ResourcePolicy;
 use controller_core::config::GatewaysConfig;
 use controller_model::Kind;
 use controller_model::gateway::{ListenerProtocol, ResolvedGateway, ResolvedListener};
-use controller_model::kinds::gateway::parameters::GatewayServiceType;
+use controller_model::kinds::gateway::parameters::{ExternalTrafficPolicy, GatewayServiceType};
 use controller_model::kinds::gateway::pods::{SpreadConstraint, UnsatisfiableAction};
 use controller_model::kinds::{GatewaySpec, StringFormat};
 use xds_api::ports;
@@ -26,6 +26,11 @@ const GATEWAY_NAME_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
 const RESERVED_PREFIX: &str = "maille.dev/";
 /// The proxy's mesh, admin and metrics ports, which a load balancer must never expose.
 const PROXY_PORTS: [u16; 3] = [ports::MESH, ports::PROXY_ADMIN, ports::PROXY_METRICS];
+/// How long a terminating pod stays ready under the policy `Local`, with which a node without a
+/// ready pod drops traffic. Cloud load balancers need up to 30 s to notice, in three checks.
+const HEALTH_CHECK_SECONDS: u64 = 35;
+/// The feature level from which a new load balancer gets `Local`. An older leader would reset it.
+pub(super) const LOCAL_POLICY_LEVEL: u32 = 6;
 
 /// A kind of object that is created for a Gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,6 +75,10 @@ pub(super) struct GatewayPlan<'a> {
     pub(super) resource_policy: ResourcePolicy,
     /// `None` if there is no Deployment yet.
     pub(super) live: Option<LiveReplicas>,
+    /// The mesh's feature level.
+    pub(super) level: u32,
+    /// Whether the Service is a load balancer with `externalTrafficPolicy: Cluster`.
+    pub(super) has_cluster_policy: bool,
 }
 
 /// The `spec.replicas` of an existing Deployment.
@@ -151,6 +160,9 @@ impl GatewayPlan<'_> {
         }
         template["metadata"] = metadata;
         self.place(&mut template["spec"]);
+        if self.traffic_policy() == Some(ExternalTrafficPolicy::Local) {
+            outlast_health_check(&mut template["spec"]);
+        }
         let mut deployment = self.object(OwnedKind::Deployment);
         deployment["spec"] = json!({
             "selector": {"matchLabels": self.selector()},
@@ -218,6 +230,21 @@ impl GatewayPlan<'_> {
         Some(autoscaler)
     }
 
+    /// Returns the Service's `externalTrafficPolicy`, or `None` for the default of Kubernetes. That
+    /// default gives outside clients a node's address, which policies would take for a private one.
+    fn traffic_policy(&self) -> Option<ExternalTrafficPolicy> {
+        let configured = self.gateway.parameters.external_traffic_policy;
+        // A change would reconfigure a load balancer that has traffic.
+        let defaults_to_local = self.level >= LOCAL_POLICY_LEVEL && !self.has_cluster_policy;
+        match self.gateway.parameters.service_type {
+            GatewayServiceType::ClusterIP => None,
+            GatewayServiceType::LoadBalancer if defaults_to_local => {
+                configured.or(Some(ExternalTrafficPolicy::Local))
+            }
+            GatewayServiceType::LoadBalancer | GatewayServiceType::NodePort => configured,
+        }
+    }
+
     fn service(&self) -> Option<Value> {
         let listeners = self.gateway.listeners.iter();
         let exposed = listeners.filter(|listener| is_exposed(listener));
@@ -233,9 +260,7 @@ impl GatewayPlan<'_> {
             "selector": self.selector(),
             "ports": ports.into_values().collect::<Vec<_>>(),
         });
-        if let Some(policy) = parameters.external_traffic_policy
-            && parameters.service_type != GatewayServiceType::ClusterIP
-        {
+        if let Some(policy) = self.traffic_policy() {
             spec["externalTrafficPolicy"] = json!(policy);
         }
         if let Some(policy) = parameters.ip_family_policy {
@@ -275,6 +300,15 @@ impl GatewayPlan<'_> {
             budget
         })
     }
+}
+
+/// Delays a pod's SIGTERM. The node fails the load balancer's health check once the pod is
+/// terminating, but forwards to it only while it is ready, which a draining proxy is not.
+fn outlast_health_check(pod: &mut Value) {
+    let sleep = json!({"sleep": {"seconds": HEALTH_CHECK_SECONDS}});
+    pod["containers"][0]["lifecycle"]["preStop"] = sleep;
+    let grace = &mut pod["terminationGracePeriodSeconds"];
+    *grace = json!(grace.as_u64().unwrap_or_default() + HEALTH_CHECK_SECONDS);
 }
 
 /// Whether the Service has a listener's port. An accepted listener keeps its port while it lacks a

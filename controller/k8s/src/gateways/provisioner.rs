@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tracing::warn;
 use xds_api::gateway::service_account;
 
-use super::deployed::{DeployedGateway, DeployedGateways};
+use super::deployed::{DeployedGateway, DeployedGateways, has_cluster_policy};
 use super::objects::{GatewayPlan, OwnedKind};
 use super::owned::{OwnedObjects, watch_owned};
 use super::{GatewaySupport, class, same_gateways};
@@ -118,6 +118,7 @@ impl Provisioner {
                     let namespace = self.support.namespaces.metadata(&name.namespace).await;
                     let (config, policies) =
                         (&self.support.config, &self.support.resource_policies);
+                    let service = self.owned.get(OwnedKind::Service, &object_name, uid);
                     let plan = GatewayPlan {
                         gateway,
                         spec,
@@ -125,6 +126,8 @@ impl Provisioner {
                         config,
                         resource_policy: policies.for_namespace(&name.namespace),
                         live: self.owned.replicas(&object_name, uid),
+                        level: mesh.level(),
+                        has_cluster_policy: service.is_some_and(|it| has_cluster_policy(&it.data)),
                     };
                     namespace
                         .map_err(|error| format!("cannot look up the namespace: {error}"))

@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use http::StatusCode;
 use serde_json::json;
 
-use super::deployed::DeployedGateway;
-use super::objects::{GatewayPlan, LiveReplicas, OwnedKind};
+use super::deployed::{DeployedGateway, has_cluster_policy};
+use super::objects::{GatewayPlan, LOCAL_POLICY_LEVEL, LiveReplicas, OwnedKind};
 use super::owned::OwnedObjects;
 use super::*;
 use crate::stub;
@@ -32,15 +32,15 @@ impl GatewayPods for BarePods {
 
 /// Returns the desired objects of a Gateway with HTTP listeners on `ports`.
 fn desired(ports: &[u16], spec: Value) -> BTreeMap<OwnedKind, Option<Value>> {
-    desired_with(ports, spec, json!({}), None)
+    desired_with(ports, spec, json!({}), |_| ())
 }
 
-/// Like [`desired`], with `GatewayParameters` and an existing Deployment.
+/// Like [`desired`], with `GatewayParameters` and a change to the plan.
 fn desired_with(
     ports: &[u16],
     mut spec: Value,
     parameters: Value,
-    live: Option<LiveReplicas>,
+    change: impl FnOnce(&mut GatewayPlan<'_>),
 ) -> BTreeMap<OwnedKind, Option<Value>> {
     let listener =
         |port: &u16| json!({"name": format!("l{port}"), "port": port, "protocol": "HTTP"});
@@ -65,14 +65,17 @@ fn desired_with(
         external_ip_ranges: vec!["203.0.113.0/24".parse().unwrap()],
         ..GatewaysConfig::default()
     };
-    let plan = GatewayPlan {
+    let mut plan = GatewayPlan {
         gateway: &gateway,
         spec: &mesh.gateways().get(&name).unwrap().object.spec,
         uid: "u",
         config: &config,
         resource_policy: ResourcePolicy::default(),
-        live,
+        live: None,
+        level: mesh.level(),
+        has_cluster_policy: false,
     };
+    change(&mut plan);
     plan.objects(&BarePods, &Value::Null)
         .unwrap()
         .into_iter()
@@ -93,7 +96,7 @@ fn an_autoscaler_takes_over_without_losing_pods_or_the_budget() {
     let check = |parameters: Value, live: (u32, bool), replicas: Value, has_budget: bool| {
         let (count, is_ours) = live;
         let live = Some(LiveReplicas { count, is_ours });
-        let objects = desired_with(&[80], json!({}), parameters, live);
+        let objects = desired_with(&[80], json!({}), parameters, |plan| plan.live = live);
         let deployment = objects[&OwnedKind::Deployment].as_ref().unwrap();
         let budget = &objects[&OwnedKind::PodDisruptionBudget];
         assert_eq!(
@@ -107,6 +110,40 @@ fn an_autoscaler_takes_over_without_losing_pods_or_the_budget() {
     check(json!({"replicas": 1}), (5, false), json!(1), false);
     let scaled = json!({"autoscaling": {"minReplicas": 2, "maxReplicas": 4}});
     check(scaled, (1, false), Value::Null, true);
+}
+
+#[test]
+fn only_a_new_load_balancer_defaults_to_the_local_policy() {
+    let check = |parameters: Value, existing_type: &str, expected: Option<&str>| {
+        let existing = json!({"spec": {"type": existing_type, "externalTrafficPolicy": "Cluster"}});
+        let objects = desired_with(&[80], json!({}), parameters, |plan| {
+            plan.has_cluster_policy = has_cluster_policy(&existing);
+        });
+        let spec = |kind| &objects[&kind].as_ref().unwrap()["spec"];
+        let policy = spec(OwnedKind::Service)["externalTrafficPolicy"].as_str();
+        assert_eq!(policy, expected);
+        let pod = &spec(OwnedKind::Deployment)["template"]["spec"];
+        let sleep = &pod["containers"][0]["lifecycle"]["preStop"]["sleep"]["seconds"];
+        assert_eq!(sleep.is_u64(), policy == Some("Local"));
+        assert_eq!(pod["terminationGracePeriodSeconds"], *sleep);
+    };
+    let explicit = |policy: &str| json!({"externalTrafficPolicy": policy});
+    check(json!({}), "", Some("Local"));
+    check(json!({}), "NodePort", Some("Local"));
+    check(json!({}), "LoadBalancer", None);
+    check(explicit("Local"), "LoadBalancer", Some("Local"));
+    check(explicit("Cluster"), "", Some("Cluster"));
+    check(json!({"serviceType": "NodePort"}), "", None);
+    check(json!({"serviceType": "ClusterIP"}), "", None);
+}
+
+#[test]
+fn the_local_policy_waits_for_finalization() {
+    let mut objects = desired_with(&[80], json!({}), json!({}), |plan| {
+        plan.level = LOCAL_POLICY_LEVEL - 1;
+    });
+    let service = objects.remove(&OwnedKind::Service).flatten().unwrap();
+    assert_eq!(service["spec"].get("externalTrafficPolicy"), None);
 }
 
 #[test]

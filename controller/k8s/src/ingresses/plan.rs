@@ -12,12 +12,12 @@ use super::changes::is_generated;
 use super::host_routes;
 use super::polled::PolledObjects;
 use crate::client::cache::CachedObjects;
+use crate::gateways::deployed::DeployedGateways;
 use crate::sync::resource_index::managed_elsewhere;
 use controller_ingress::{
     Environment, Finding, Input, OtherRoute, PROTECTION_GAP, Reference, ServiceLookup, Severity,
 };
 use controller_model::gateway::{ResolvedGateway, Resolver, allows_listener_set};
-use controller_model::kinds::GatewayParametersSpec;
 use controller_model::kinds::gateway::parameters::{ExternalTrafficPolicy, GatewayServiceType};
 use controller_model::manifest::value::read_generated;
 use controller_model::policies::displacement::claims::NEWEST;
@@ -70,6 +70,8 @@ type ParseCache = HashMap<String, Result<AnyObject, String>>;
 #[derive(Debug, Default)]
 pub(super) struct Planner {
     parsed: ParseCache,
+    /// Empty except on the leader.
+    pub(super) deployed: DeployedGateways,
 }
 
 impl Planner {
@@ -134,7 +136,7 @@ impl Planner {
                 .gateway
                 .as_ref()
                 .and_then(|name| environment.gateway(name));
-            if gateway.is_some_and(|it| hides_client_addresses(&it.parameters)) {
+            if gateway.is_some_and(|it| hides_client_addresses(&it, &self.deployed)) {
                 let message = "sees the addresses of nodes; set `externalTrafficPolicy: Local` in the GatewayParameters";
                 planned.differ("the allow-list or deny-list", message.to_owned());
             }
@@ -189,9 +191,18 @@ fn admit_listeners(manifest: &Value, set: &Name, mesh: &Mesh) -> Result<(), Stri
 }
 
 /// Returns whether kube-proxy replaces a client's address, and no load balancer reports it.
-fn hides_client_addresses(parameters: &GatewayParametersSpec) -> bool {
-    parameters.service_type != GatewayServiceType::ClusterIP
-        && parameters.external_traffic_policy != Some(ExternalTrafficPolicy::Local)
+fn hides_client_addresses(gateway: &ResolvedGateway, deployed: &DeployedGateways) -> bool {
+    let parameters = &gateway.parameters;
+    let has_cluster_policy = match (parameters.service_type, parameters.external_traffic_policy) {
+        (GatewayServiceType::ClusterIP, _) => false,
+        (_, Some(policy)) => policy == ExternalTrafficPolicy::Cluster,
+        (GatewayServiceType::NodePort, None) => true,
+        (GatewayServiceType::LoadBalancer, None) => {
+            let existing = deployed.get(&gateway.name);
+            existing.is_some_and(|it| it.has_cluster_policy)
+        }
+    };
+    has_cluster_policy
         && !parameters.proxy_protocol
         && parameters.trusted_hops == 0
         && parameters.trusted_networks.is_empty()

@@ -577,6 +577,7 @@ fn gateways_and_their_routes_get_a_stable_status() {
             uid: "u".to_owned(),
             addresses: Vec::new(),
             problem: Some(("Pending", String::new())),
+            has_cluster_policy: false,
         };
         let deployed = std::sync::Arc::new(BTreeMap::from([(name.clone(), unready)]));
         let context = StatusContext {

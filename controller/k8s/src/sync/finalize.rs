@@ -1,4 +1,5 @@
 //! Finalizes an upgrade when a resource that is meant for the mesh needs the new feature level.
+//! The resource waits while finalizing would change traffic.
 //!
 //! Services, pods, Namespaces, other controllers' Gateways and ServiceExports exist without the
 //! user asking the mesh for a new feature, so they never end the rollback window.
@@ -24,13 +25,16 @@ pub(super) async fn run(log: &dyn LeaderConsensus, entries: watch::Receiver<Reso
             drop(state);
             return std::future::pending().await;
         }
-        let entries = entries.borrow().clone();
-        // Parsing thousands of routes would delay the watches, which share this task.
-        let found = tokio::task::spawn_blocking(move || find_newer(&entries, &state)).await;
-        if let Ok(Some(key)) = found
-            && let Err(error) = log.finalize_upgrade(key.to_string()).await
-        {
-            warn!(%key, %error, "cannot finalize the upgrade for this resource; retrying");
+        // Each attempt counts the changes again, so make none while there are known to be some.
+        if log.pending_changes() == Some(0) {
+            let entries = entries.borrow().clone();
+            // Parsing thousands of routes would delay the watches, which share this task.
+            let found = tokio::task::spawn_blocking(move || find_newer(&entries, &state)).await;
+            if let Ok(Some(key)) = found
+                && let Err(error) = log.finalize_implicitly(key.to_string()).await
+            {
+                warn!(%key, %error, "cannot finalize the upgrade for this resource; retrying");
+            }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -28,6 +28,7 @@ impl State {
         self.founding_id = command.founding_id.as_str().into();
         self.mesh.original_domain = command.trust_domain.as_str().into();
         self.mesh.incarnation = command.incarnation;
+        self.mesh.defaults_to_application_ports = command.defaults_to_application_ports;
         self.touch_mesh();
         Ok(ApplyResult::default())
     }

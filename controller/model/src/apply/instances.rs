@@ -20,6 +20,7 @@ impl State {
         }
         self.check_service_account(instance)?;
         self.mesh.put_instance(instance.clone(), self.log_index);
+        self.mesh.stopped_hosts.remove(&instance.name);
         self.touch_mesh();
         Ok(ApplyResult::default())
     }
@@ -70,6 +71,7 @@ impl State {
             let entry = self.mesh.instances.get(&end.name);
             if entry.is_some_and(|entry| is_owned_by(&entry.instance, end.generation)) {
                 self.mesh.remove_instance(&end.name);
+                self.mesh.record_stopped_host(&end.name);
                 self.touch_mesh();
             } else {
                 skipped += 1;

@@ -33,6 +33,8 @@ pub(crate) enum OldRule {
     RetiredRootsAreDiscarded,
     /// The assignments of a handover outlast their policy, and a stale update restores them.
     AssignmentsOutlastPolicies,
+    /// A `Workload` whose sidecar stops is not recorded, and so becomes a plaintext endpoint.
+    StoppedHostsAreForgotten,
 }
 
 impl OldRule {
@@ -49,6 +51,7 @@ impl OldRule {
             | Self::PeerTrustIsNotCarried
             | Self::ImportsLoseTheirAddresses => 4,
             Self::RetiredRootsAreDiscarded | Self::AssignmentsOutlastPolicies => 5,
+            Self::StoppedHostsAreForgotten => 6,
         }
     }
 }

@@ -159,7 +159,7 @@ impl Affected {
         let mut services = self.services.clone();
         for route in routes {
             policies.extend(mesh.policies_targeting(route));
-            if mesh.has_extended_policies(&route.name.namespace) {
+            if mesh.has_extensible_policies(&route.name.namespace) {
                 for hop in mesh.route_hops(route) {
                     services.extend(hop.services().cloned());
                 }

@@ -1,6 +1,6 @@
 //! The difference between two meshes.
 
-use imbl::{OrdMap, ordmap::DiffItem};
+use imbl::{OrdMap, ordmap::DiffItem, ordset};
 
 use super::Mesh;
 use crate::{Kind, Name, ObjectKey};
@@ -58,6 +58,7 @@ impl Mesh {
         let objects = self.tables.changed_keys(&newer.tables);
         changes.extend(objects.into_iter().map(MeshChange::Object));
         diff_expired_faults(self, newer, &mut changes);
+        diff_stopped_hosts(self, newer, &mut changes);
         for name in self.policies_with_changed_keys(newer) {
             changes.push(MeshChange::Object(ObjectKey::new(Kind::JwtPolicy, name)));
         }
@@ -86,6 +87,19 @@ fn diff_expired_faults(older: &Mesh, newer: &Mesh, changes: &mut Vec<MeshChange>
             && older.is_fault_expired(spec) != newer.is_fault_expired(spec)
         {
             let key = ObjectKey::new(Kind::FaultPolicy, name.clone());
+            changes.push(MeshChange::Object(key));
+        }
+    }
+}
+
+/// Adds the `Workload`s that are unchanged, but whose sidecar came and went between the meshes.
+fn diff_stopped_hosts(older: &Mesh, newer: &Mesh, changes: &mut Vec<MeshChange>) {
+    for item in older.stopped_hosts.diff(&newer.stopped_hosts) {
+        if let ordset::DiffItem::Add(name) = item
+            && older.instance(name).is_none()
+            && older.workloads().get(name) == newer.workloads().get(name)
+        {
+            let key = ObjectKey::new(Kind::Workload, name.clone());
             changes.push(MeshChange::Object(key));
         }
     }

@@ -3,7 +3,7 @@
 use rustls_pki_types::CertificateDer;
 
 use crate::{
-    Mesh, Name,
+    Mesh, MeshMode, Name,
     gateway::Certificate,
     in_namespace,
     kinds::{
@@ -13,6 +13,7 @@ use crate::{
         },
         secret::parse_roots,
     },
+    upgrade::TRAFFIC_DEFAULTS_LEVEL,
 };
 
 impl Mesh {
@@ -47,6 +48,39 @@ impl Mesh {
     pub fn service_tls_policy(&self, service: &Name, port: u16) -> Option<&BackendTlsPolicy> {
         let port = self.services().get(service)?.object.spec.port(port)?;
         self.effective_tls_policy(service, &port.name, BackendTlsTarget::is_service)
+    }
+
+    /// Returns the TLS policy with which sidecars send requests to the unmeshed endpoints of a
+    /// Service port. Meshed endpoints get mTLS instead.
+    pub fn sidecar_tls_policy(&self, service: &Name, port: u16) -> Option<&BackendTlsPolicy> {
+        if self.level() < TRAFFIC_DEFAULTS_LEVEL {
+            return None;
+        }
+        self.service_tls_policy(service, port)
+    }
+
+    /// Returns whether a Service port has an endpoint without a sidecar.
+    pub fn has_unmeshed_endpoint(&self, service: &Name, port: u16) -> bool {
+        let endpoints = self.endpoints(service, port);
+        endpoints.iter().any(|it| it.mesh == MeshMode::None)
+    }
+
+    /// Returns the Service ports under a policy that may carry HTTP to an unmeshed endpoint.
+    pub fn unmeshed_tls_ports(&self, policy: &BackendTlsPolicy) -> Vec<(Name, u16)> {
+        let mut found = Vec::new();
+        for target in policy.spec.target_refs.iter().filter(|it| it.is_service()) {
+            let service = Name::new(&*policy.metadata.namespace, &*target.name);
+            for port in self.service(&service).into_iter().flat_map(|it| &it.ports) {
+                let effective = self.service_tls_policy(&service, port.port);
+                if effective.is_some_and(|it| it.metadata.name == policy.metadata.name)
+                    && port.app_protocol.is_none_or(|it| it.is_http())
+                    && self.has_unmeshed_endpoint(&service, port.port)
+                {
+                    found.push((service.clone(), port.port));
+                }
+            }
+        }
+        found
     }
 
     /// Returns the TLS policy of a port. One that names the port beats one that does not. Then the

@@ -1,4 +1,4 @@
-//! The extension of a policy, by `routedBackends`, to the backends that get its target's traffic.
+//! The extension of a policy to the backends that get its target's traffic (`routedBackends`).
 //!
 //! Only the objects of the policy's namespace extend it, and only to Services of that namespace.
 //! The result does not depend on which workloads exist, so a canary stays protected while the
@@ -102,7 +102,7 @@ impl Mesh {
         for route in self.related(&Relation::RoutesTo(service.clone())) {
             keys.extend(self.policies_targeting(route));
         }
-        if self.has_extended_policies(&service.namespace) {
+        if self.has_extensible_policies(&service.namespace) {
             for hop in self.hops_to(service) {
                 keys.extend(
                     hop.services()
@@ -120,13 +120,13 @@ impl Mesh {
             .services()
             .flat_map(|service| self.policies_guarding(service));
         let mut policies = self.server_policies_among(guarding);
-        policies.retain(|policy| policy.is_extended() && self.can_extend(policy, hop));
+        policies.retain(|policy| self.is_extended(policy) && self.can_extend(policy, hop));
         policies
     }
 
     /// Returns the Service ports to which a policy is extended.
     pub fn extended_services(&self, policy: &ServerPolicy<'_>) -> BTreeSet<ServicePortName> {
-        if !policy.is_extended() || policy.covers_namespace() {
+        if !self.is_extended(policy) || policy.covers_namespace() {
             return BTreeSet::new();
         }
         let diverting = self.objects_diverting(&self.services_guarded_by(policy));
@@ -135,13 +135,13 @@ impl Mesh {
         followed.map(|hop| hop.backend).collect()
     }
 
-    pub(crate) fn has_extended_policies(&self, namespace: &str) -> bool {
+    pub(crate) fn has_extensible_policies(&self, namespace: &str) -> bool {
         self.related(&Relation::ExtendedIn(namespace.to_owned()))
             .next()
             .is_some()
     }
 
-    /// Returns whether `routedBackends: Enforce` extends a policy to the backend of a hop.
+    /// Returns whether a policy, unless it is exempt, extends to the backend of a hop.
     pub fn can_extend(&self, policy: &ServerPolicy<'_>, hop: &Hop) -> bool {
         let (namespace, (backend, _)) = (&policy.name.namespace, &hop.backend);
         let is_local = hop.via.name.namespace == *namespace
@@ -170,7 +170,7 @@ impl Mesh {
         let parents = self.parent_ports(&route);
         let shared = parents.iter().find(|it| hop.parents.contains(it));
         let (Some((service, _)), Some(rule)) = (shared, hop.rule) else {
-            let mut backends = hop.siblings.iter().chain([&hop.backend]);
+            let mut backends = policy.siblings(hop).chain([&hop.backend]);
             return hop.is_inbound && hop.via != route && backends.any(|it| parents.contains(it));
         };
         if hop.via.name.namespace != route.name.namespace {
@@ -244,7 +244,7 @@ impl Mesh {
 
     /// Returns the hops that may extend a policy to a workload.
     fn extensible_hops_to(&self, workload: &Name) -> Vec<Hop> {
-        if !self.has_extended_policies(&workload.namespace) {
+        if !self.has_extensible_policies(&workload.namespace) {
             return Vec::new();
         }
         let services = self.services_of(workload).into_iter();
@@ -261,8 +261,16 @@ impl ServerPolicy<'_> {
     /// version.
     pub fn sources<'h>(&self, hop: &'h Hop) -> impl Iterator<Item = &'h ServicePortName> + use<'h> {
         let has_siblings = hop.is_inbound || self.selection().is_some_and(|it| !it.is_everything());
-        let siblings = hop.siblings.iter().filter(move |_| has_siblings);
+        let siblings = self.siblings(hop).filter(move |_| has_siblings);
         hop.parents.iter().chain(siblings)
+    }
+
+    /// Returns the siblings from which the policy may extend to a hop's backend. A preview's policy
+    /// is not meant for the stable version, unless it sets `routedBackends`.
+    fn siblings<'h>(&self, hop: &'h Hop) -> impl Iterator<Item = &'h ServicePortName> + use<'h> {
+        let is_explicit = self.routed_backends().is_some();
+        let siblings = hop.siblings.iter();
+        siblings.filter(move |sibling| is_explicit || !hop.previews.contains(sibling))
     }
 
     /// Returns whether this policy of a backend keeps another from being extended to it. A second

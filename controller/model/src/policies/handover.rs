@@ -225,7 +225,8 @@ impl Mesh {
         };
         let new = successor.and_then(|object| ServerPolicy::new(&key.name, object));
         let keeps_scope = new.is_some_and(|new| new.has_same_scope(&old));
-        let ends_extension = old.is_extended() && !new.is_some_and(|new| new.is_extended());
+        let ends_extension =
+            self.is_extended(&old) && !new.is_some_and(|new| self.is_extended(&new));
         let ends = |assignment: &Assignment| {
             assignment.policy == *key
                 && (!keeps_scope || (ends_extension && assignment.is_extension))

@@ -20,6 +20,9 @@ pub struct Hop {
     pub parents: Vec<ServicePortName>,
     /// The other backends for the same paths and methods, as in a canary release.
     pub siblings: Vec<ServicePortName>,
+    /// The siblings that get only the requests with some header or query, while this backend gets
+    /// the rest.
+    pub previews: Vec<ServicePortName>,
     /// Whether the traffic of a gateway or of a peered mesh takes this hop. No route of a Service
     /// applies to that traffic.
     pub is_inbound: bool,
@@ -65,11 +68,30 @@ impl Mesh {
                 rule: Some(*rule),
                 parents: parents.clone(),
                 siblings: siblings.filter(|it| it != backend).collect(),
+                previews: self.previews(route, *rule),
                 is_inbound,
                 backend: backend.clone(),
             }
         });
         hops.collect()
+    }
+
+    /// Returns the backends that get an unconditional rule's requests only by header or query.
+    fn previews(&self, route: &ObjectKey, rule: usize) -> Vec<ServicePortName> {
+        if self.rule_requests(route, rule).is_conditional {
+            return Vec::new();
+        }
+        let mut conditional = Vec::new();
+        let mut unconditional = Vec::new();
+        for (peer, index) in self.peer_rules(route, rule) {
+            if self.rule_requests(&peer, index).is_conditional {
+                conditional.extend(self.rule_backends(&peer, index));
+            } else {
+                unconditional.extend(self.rule_backends(&peer, index));
+            }
+        }
+        conditional.retain(|backend| !unconditional.contains(backend));
+        conditional
     }
 
     /// Returns the backends of a rule, without its mirrors.
@@ -89,6 +111,7 @@ impl Mesh {
             rule: None,
             parents: vec![from.clone()],
             siblings: Vec::new(),
+            previews: Vec::new(),
             is_inbound: false,
             backend: (import_name(&to.0), to.1),
         };
@@ -114,6 +137,7 @@ impl Mesh {
             rule: None,
             parents: Vec::new(),
             siblings: Vec::new(),
+            previews: Vec::new(),
             is_inbound: true,
             backend: (via.name.clone(), port.port),
         });

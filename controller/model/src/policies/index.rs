@@ -28,7 +28,7 @@ pub(crate) enum Relation {
     RoutesTo(Name),
     /// A `Workload` or a policy refers to this Service.
     RefersTo(Name),
-    /// A policy of this namespace is extended to the backends of routes.
+    /// A policy of this namespace may be extended to the backends of routes.
     ExtendedIn(String),
     /// A `TrafficPolicy` of this namespace fails over.
     FailsOverIn(String),
@@ -181,7 +181,7 @@ impl Mesh {
         found.extend(references::services_named_by(self, key).map(Relation::RefersTo));
         if self
             .server_policy(key)
-            .is_some_and(|policy| policy.is_extended())
+            .is_some_and(|policy| policy.is_extensible())
         {
             found.push(Relation::ExtendedIn(key.name.namespace.clone()));
         }

@@ -132,9 +132,10 @@ impl<'a> ServerPolicy<'a> {
         }
     }
 
-    /// Returns whether the policy asks to be extended to the backends of routes.
-    pub fn is_extended(&self) -> bool {
-        self.routed_backends().is_some_and(RoutedBackends::extends)
+    /// Returns whether a route may add workloads to the policy, at any feature level.
+    pub(super) fn is_extensible(&self) -> bool {
+        let target = self.target().map(PolicyTarget::object_kind);
+        !self.is_exempt() && !self.covers_namespace() && target != Some(Kind::Gateway)
     }
 
     /// Returns whether the policy accepts that the backends of routes do not enforce it.
@@ -191,8 +192,9 @@ impl Mesh {
     /// Returns whether a port without an `Allow` policy denies all its clients.
     pub fn denies_by_default(&self) -> bool {
         let settings = self.settings();
-        settings
-            .is_some_and(|it| it.object.spec.default_authorization == DefaultAuthorization::Deny)
+        settings.is_some_and(|it| {
+            it.object.spec.default_authorization == Some(DefaultAuthorization::Deny)
+        })
     }
 
     /// Returns a stored object if it is a server policy.

@@ -17,8 +17,17 @@ impl Instance {
 impl Mesh {
     /// Returns the port that carries mTLS.
     pub fn mtls_port(&self) -> MtlsPort {
-        self.settings()
-            .map_or(MtlsPort::Mesh, |entry| entry.object.spec.mtls.port)
+        let named = self.settings().and_then(|it| it.object.spec.mtls.port);
+        named.unwrap_or(self.default_mtls_port())
+    }
+
+    /// Returns the port that carries mTLS if the settings name none.
+    pub const fn default_mtls_port(&self) -> MtlsPort {
+        if self.defaults_to_application_ports {
+            MtlsPort::Application
+        } else {
+            MtlsPort::Mesh
+        }
     }
 
     /// Returns whether clients on other hosts dial `port` itself, instead of the mesh port.

@@ -233,7 +233,9 @@ impl Mesh {
                     },
                 }
             }
-            None if self.is_revoked_host(name) => return None,
+            None if self.plaintext_addresses(name).is_empty() || self.is_revoked_host(name) => {
+                return None;
+            }
             None => workload_endpoint(name, spec?, service_port, workload_changed)?,
         };
         // Users of a Kubernetes namespace must not be able to route clients to the clients' own
@@ -307,7 +309,7 @@ fn workload_endpoint(
         }
         PortRef::Name(port_name) => named_port(None, Some(spec), &port_name)?,
     };
-    (!spec.addresses.is_empty()).then(|| ServiceEndpoint {
+    Some(ServiceEndpoint {
         name: name.clone(),
         addresses: spec.addresses.clone(),
         port,

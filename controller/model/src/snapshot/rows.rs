@@ -28,6 +28,9 @@ pub(super) struct MeshRow {
     /// From feature level 3.
     #[prost(message, optional, tag = "9")]
     pub(super) added_domains: Option<AddedDomains>,
+    /// From feature level 6.
+    #[prost(bool, tag = "10")]
+    pub(super) defaults_to_application_ports: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

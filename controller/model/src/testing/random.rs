@@ -31,7 +31,7 @@ const PARTS: [(&str, &str); 8] = [
     ("$RULES", "rules: [{name: one, $RULE}<|, {$RULE}>]"),
     ("$RULE", "matches: [{<|path: {value: /a}|headers: [{name: h, value: v}]>}], backendRefs: [$BACKEND<|, $BACKEND>]"),
     ("$BACKEND", "{name: $NAME, port: 80<|||, namespace: shop>}"),
-    ("$SCOPE", "<$TARGET|$TARGET|selector: {matchLabels: {$LABELS}}|<ports: [<9090|http>]|selector: {matchExpressions: [{key: tier, operator: <Exists|DoesNotExist>}]}>><|, routedBackends: Enforce>"),
+    ("$SCOPE", "<$TARGET|$TARGET|selector: {matchLabels: {$LABELS}}|<ports: [<9090|http>]|selector: {matchExpressions: [{key: tier, operator: <Exists|DoesNotExist>}]}>><||, routedBackends: Enforce|, routedBackends: Exempt>"),
     ("$TARGET", "targetRef: {name: $NAME<||, port: 80|, kind: HTTPRoute<|, sectionName: one>>}"),
     ("$LABELS", "<app: $NAME|app: $NAME|app: $NAME, tier: <x|z>|tier: <x|z>>"),
     ("$NAME", "<a|b|c|d>"),

@@ -105,6 +105,7 @@ fn commands() -> Vec<(&'static str, Command)> {
                 trust_domain: text("test.mesh"),
                 incarnation: 7,
                 founding_id: String::new(),
+                defaults_to_application_ports: false,
             }),
         ),
         ("set_trust", Command::SetTrust(trust)),

@@ -46,13 +46,24 @@ pub(crate) fn nearest_allow_rule(traffic: &Traffic<'_>, policies: &[String]) -> 
 pub(crate) fn matching_deny_fields(traffic: &Traffic<'_>, cause: &Cause) -> Vec<Comparison> {
     let policies = traffic.mesh.authorization_policies();
     let policy = cause.object.as_ref().and_then(|it| policies.get(&it.name));
-    let rule = policy.zip(cause.number);
-    let Some(rule) = rule.and_then(|(entry, number)| entry.object.spec.rules.get(number)) else {
+    let Some((entry, number)) = policy.zip(cause.number) else {
         return Vec::new();
     };
-    let lists = check_rule(traffic, RuleAction::Deny, cause, rule).into_iter();
-    let matching = lists.filter_map(|entries| entries.into_iter().find(|it| it.unmet.is_empty()));
-    matching.flat_map(|entry| entry.met).collect()
+    let spec = &entry.object.spec;
+    let Some(rule) = spec.rules.get(number) else {
+        return Vec::new();
+    };
+    let [from, to] = check_rule(traffic, RuleAction::Deny, cause, rule).map(|entries| {
+        let matching = entries.into_iter().find(|entry| entry.unmet.is_empty());
+        matching.map(|entry| entry.met)
+    });
+    let is_ambiguous = |source| traffic.mesh.plaintext_source(spec, source).is_some();
+    let from = from.or_else(|| {
+        let is_plaintext = traffic.client.peer.is_none() && rule.from.iter().any(is_ambiguous);
+        let text = "names clients; one that does not use mTLS may be any of them".to_owned();
+        is_plaintext.then(|| vec![Comparison::described(cause.at("from"), text)])
+    });
+    from.into_iter().chain(to).flatten().collect()
 }
 
 /// Explains a denial by default. A policy that selects other workloads is not for this one, so only

@@ -138,3 +138,30 @@ fn no_value_comes_from_a_hidden_namespace() {
         assert!(!answer.contains("secret") && !answer.contains("bank"), "{answer}");
     }
 }
+
+#[test]
+#[rustfmt::skip]
+fn plaintext_matches_a_deny_rule_for_identities_but_not_at_a_gateway() {
+    let deny = |target, source| {
+        let rules = json!([{"to": [{"paths": ["/root"]}]}, {"from": [source], "to": [{"methods": ["PUT"]}]}]);
+        (Kind::AuthorizationPolicy, "shop/web", json!({"targetRef": target, "action": "Deny", "rules": rules}))
+    };
+    let passes = |objects: &[Object], request| {
+        let mut results = named_fields(objects, request, &["shop"]);
+        results.dedup();
+        assert_eq!(results, [" : it reaches the application"], "{request}");
+    };
+    let at_server = |source| [deny(json!({"name": "web"}), source)];
+    let put = "outside PUT http://10.0.0.1:8080/";
+let batch = json!({"namespaces": ["batch"]});
+    check(&at_server(batch.clone()), put, &[
+        "AuthorizationPolicy shop/web spec.rules[1].from: names clients; one that does not use mTLS may be any of them",
+        "AuthorizationPolicy shop/web spec.rules[1].to[0].methods: has `PUT`; the method is `PUT`",
+    ]);
+    passes(&at_server(batch.clone()), "outside http://10.0.0.1:8080/");
+    passes(&at_server(batch.clone()), "client PUT http://web/");
+    passes(&at_server(json!({"namespaces": ["batch"], "trustDomains": ["test.mesh"]})), put);
+    passes(&at_server(json!({"identities": ["spiffe://east/*"]})), put);
+    let at_gateway = deny(json!({"kind": "Gateway", "name": "edge"}), batch);
+    passes(&[site(json!({})), at_gateway], "outside PUT http://shop.example/");
+}

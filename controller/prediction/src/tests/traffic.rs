@@ -92,7 +92,7 @@ fn a_flow_stays_undecided_if_its_tokens_matter() {
             vec![jwt(json!({"tokenSources": [{"cookie": "id"}]}))],
         ),
         (
-            vec![required.clone()],
+            vec![jwt(json!({"routedBackends": "Exempt"}))],
             vec![other_service("client"), split_to("other")],
         ),
         (vec![required.clone()], vec![without_token]),

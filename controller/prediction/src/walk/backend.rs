@@ -9,16 +9,17 @@ use super::{BackendTls, Sender, Walk};
 use crate::cause::{Cause, parse_cluster};
 use crate::nearest::service::{unmatched_selector, unserved_target_port};
 use controller_capabilities::{Dialect, Feature, SupportLevel};
-use controller_model::{Kind, MeshMode};
+use controller_model::{Kind, MeshMode, Name};
 use controller_xds::client_location;
 
 /// Returns the endpoints among which a proxy balances: the healthy ones if there are any, and of
 /// those the local ones before those of peered meshes.
-fn eligible<'a>(all: &'a Endpoints, sender: &Sender) -> Vec<&'a Endpoint> {
+fn eligible<'a>(cluster: &Cluster, all: &'a Endpoints, sender: &Sender) -> Vec<&'a Endpoint> {
     let has_remote = sender.has_remote_endpoints();
-    let has_meshed = all.endpoints.iter().any(|it| it.mesh.is_some());
+    let needs_mtls =
+        cluster.sidecars_originate_tls || all.endpoints.iter().any(|it| it.mesh.is_some());
     let suits_grpc =
-        |it: &Endpoint| it.health == EndpointHealth::Healthy && it.mesh.is_some() == has_meshed;
+        |it: &Endpoint| it.health == EndpointHealth::Healthy && it.mesh.is_some() == needs_mtls;
     let known = all.endpoints.iter().filter(|it| {
         (has_remote || !it.is_remote()) && (sender.client.proxy != MeshMode::Grpc || suits_grpc(it))
     });
@@ -122,7 +123,7 @@ impl Walk<'_, '_> {
                     .fail(&part, Failure::NoBackend, &rule.at("backendRefs"), text);
                 continue;
             };
-            let endpoints = eligible(&all, sender);
+            let endpoints = eligible(&cluster, &all, sender);
             let text = format!(
                 "port {}, {}, {}",
                 cluster.port,
@@ -137,7 +138,7 @@ impl Walk<'_, '_> {
             let earlier = self.trace.results.len();
             self.send(sent.clone(), sender, (&cluster, &cause), &endpoints);
             // A gateway cannot tell a denied TLS handshake from an endpoint that is down.
-            let is_retried = cluster.gateway_tls.is_some()
+            let is_retried = cluster.backend_tls.is_some()
                 && sender.backend_tls == BackendTls::Originates
                 && endpoints.len() < all.endpoints.len();
             let mut results = self.trace.results[earlier..].iter();
@@ -170,32 +171,42 @@ impl Walk<'_, '_> {
                 format!("it leaves the mesh{tls}"),
             );
         } else if endpoints.is_empty() {
+            if cluster.sidecars_originate_tls && sender.client.proxy == MeshMode::Grpc {
+                let text = "proxyless gRPC cannot originate TLS, so it uses only meshed endpoints";
+                self.trace
+                    .step(&branch, "tls", &tls_policy(sender, cluster), text);
+            }
             self.miss_endpoints(&branch, sender, cause, cluster.port);
         } else {
-            if cluster.gateway_tls.is_some() && sender.backend_tls != BackendTls::Never {
-                let name = controller_model::Name::new(&*cluster.namespace, &*cluster.service);
-                let policy = sender
-                    .mesh
-                    .service_tls_policy(&name, cluster.port)
-                    .map(|it| &it.metadata);
-                let policy = policy.map(|it| {
-                    Cause::named(
-                        Kind::BackendTlsPolicy,
-                        &format!("{}/{}", it.namespace, it.name),
-                    )
-                });
-                let policy = policy.unwrap_or_default();
-                if sender.backend_tls == BackendTls::Fails {
-                    let text = "the Gateway's client certificate for backends is not usable";
-                    return self.trace.fail(&branch, Failure::Tls, &policy, text);
+            match sender.backend_tls {
+                _ if cluster.backend_tls.is_none() => {}
+                BackendTls::Never => {}
+                BackendTls::ForUnmeshed => {
+                    if cluster.sidecars_originate_tls
+                        && branch.request().is_some()
+                        && endpoints.iter().any(|it| it.mesh.is_none())
+                    {
+                        let text = "the proxy encrypts the request for endpoints without a sidecar";
+                        self.trace
+                            .step(&branch, "tls", &tls_policy(sender, cluster), text);
+                    }
                 }
-                self.trace.step(
-                    &branch,
-                    "tls",
-                    &policy,
-                    "the gateway encrypts the request, so a sidecar sees only a connection",
-                );
-                branch.is_encrypted = true;
+                BackendTls::Fails => {
+                    let text = "the Gateway's client certificate for backends is not usable";
+                    return self.trace.fail(
+                        &branch,
+                        Failure::Tls,
+                        &tls_policy(sender, cluster),
+                        text,
+                    );
+                }
+                BackendTls::Originates => {
+                    let text =
+                        "the gateway encrypts the request, so a sidecar sees only a connection";
+                    self.trace
+                        .step(&branch, "tls", &tls_policy(sender, cluster), text);
+                    branch.is_encrypted = true;
+                }
             }
             self.reach(&branch, sender, endpoints);
         }
@@ -238,6 +249,16 @@ impl Walk<'_, '_> {
             |_, part, _| Some(part),
         );
     }
+}
+
+/// Returns the `BackendTLSPolicy` of a cluster.
+fn tls_policy(sender: &Sender, cluster: &Cluster) -> Cause {
+    let service = Name::new(&*cluster.namespace, &*cluster.service);
+    let Some(policy) = sender.mesh.service_tls_policy(&service, cluster.port) else {
+        return Cause::default();
+    };
+    let name = Name::new(&*policy.metadata.namespace, &*policy.metadata.name);
+    Cause::new(Kind::BackendTlsPolicy, &name)
 }
 
 fn describe(cluster: &Cluster, all: &Endpoints, eligible: &[&Endpoint]) -> String {

@@ -191,6 +191,11 @@ impl Walk<'_, '_> {
                 "the server's port is declared as HTTP",
             );
         }
+        if [sender.client.proxy, server.mesh()].contains(&MeshMode::Envoy)
+            && self.end_shared_login(&branch, &mesh, port.protocol)
+        {
+            return;
+        }
         if let Some(head) = &mut branch.head {
             head.extensions.clear();
         }

@@ -87,11 +87,12 @@ impl Walk<'_, '_> {
                 .filter(|it| it != "retriable-status-codes");
             let on =
                 Vec::from_iter(names.chain(retry.statuses.iter().map(|it| it.as_str().to_owned())));
-            lines.push((
-                "retries",
-                cause,
-                format!("up to {}, on {}", retry.max_retries, on.join(", ")),
-            ));
+            let mut text = format!("up to {}, on {}", retry.max_retries, on.join(", "));
+            let head = branch.head.as_ref();
+            if retry.idempotent_only && head.is_some_and(|head| !head.method.is_idempotent()) {
+                text += "; for this method, only if unprocessed or for a gRPC status";
+            }
+            lines.push(("retries", cause, text));
         }
         if lines.is_empty() {
             self.trace.step(

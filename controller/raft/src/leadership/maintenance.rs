@@ -1,6 +1,5 @@
 //! Periodic cluster maintenance. Every member updates its own record and compacts its log. The
-//! leader also initializes the cluster, promotes learners, finalizes upgrades and advances the
-//! clock.
+//! leader also initializes the cluster, promotes learners and advances the clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -141,8 +140,6 @@ impl Raft {
         self.remove_orphan_records(core, &state, timers).await?;
         if state.check_served().is_err() {
             self.lead_unserved_mesh(core, &state).await?;
-        } else {
-            self.finalize_if_due(&state).await;
         }
         let last_tick = timers.last_tick;
         let now = ((self.0.settings.clock)() / 1000).cast_signed();
@@ -167,6 +164,7 @@ impl Raft {
             trust_domain: self.0.settings.trust_domain.clone(),
             incarnation: new_incarnation(),
             founding_id: format!("{:032x}", rand::random::<u128>()),
+            defaults_to_application_ports: true,
         });
         if self.commit(command).await?.rejection.is_none() {
             tracing::info!(

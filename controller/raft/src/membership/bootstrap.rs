@@ -197,6 +197,7 @@ impl Raft {
         self.spawn("issuance archive", archive);
         self.spawn("scrub", scrub::run(self.clone(), core.clone()));
         self.spawn("peer discovery", discovery::run(self.clone(), core.clone()));
+        self.spawn("rollback window", super::rollback_window::run(self.clone()));
         self.spawn("maintenance", maintenance::run(self.clone(), core.clone()));
         Ok(core)
     }

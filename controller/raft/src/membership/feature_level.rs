@@ -1,7 +1,5 @@
-//! Finalizes upgrades: on request, for a write that needs the new feature level, or when the
-//! rollback window has ended.
+//! Finalizes upgrades: on request, or for a write that needs the new feature level.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -14,11 +12,7 @@ use controller_core::consensus::{ConsensusError, FinalizeError};
 use controller_model::command::SetLevel;
 use controller_model::upgrade::UpgradeBlocker;
 use controller_model::{ApplyResult, Command, Proposal, Rejection, RejectionCode, State};
-use controller_store::upgrade_marker;
 
-/// How long an upgrade can be rolled back once all controllers run the new version: seven days, so
-/// that weekly jobs have run.
-const ROLLBACK_WINDOW_SECONDS: i64 = 7 * 24 * 3600;
 /// How long a controller may take to report its feature level.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -106,52 +100,13 @@ impl Raft {
         if result.rejection.is_some() {
             return Ok(Some(result));
         }
-        match self.finalize_upgrade(&proposal.author).await {
+        match self.finalize_implicitly(&proposal.author).await {
             Ok(_) => Ok(None),
             Err(FinalizeError::Consensus(error)) => Err(error),
             Err(error) => {
                 let message = format!("the objects need a higher feature level, but {error}");
                 Ok(rejected(Rejection::new(RejectionCode::Conflict, message)))
             }
-        }
-    }
-
-    /// Returns when the rollback window ends, in Unix seconds, if the upgrade can be finalized.
-    pub fn rollback_deadline(&self, state: &State) -> Option<i64> {
-        let since = self.0.upgraded_at.borrow().filter(|_| state.can_finalize());
-        since.map(|since| since.saturating_add(ROLLBACK_WINDOW_SECONDS))
-    }
-
-    /// Starts the rollback window when the upgrade can be finalized, and resets it on a rollback or
-    /// a hold, so that removing the hold by mistake can be undone. Every member does so, because
-    /// any of them may be the leader when the window ends.
-    pub(crate) async fn track_rollback_window(&self) {
-        let state = self.0.state.borrow().clone();
-        let is_open = state.can_finalize();
-        if is_open == self.0.upgraded_at.borrow().is_some() {
-            return;
-        }
-        let since = is_open.then(|| state.time_seconds());
-        let directory = Arc::clone(&self.0.directory);
-        let write = move || upgrade_marker::write(&directory, LEVEL, since);
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
-            tracing::warn!(%error, "cannot record the start of the rollback window");
-        }
-        self.0.upgraded_at.send_replace(since);
-    }
-
-    /// Finalizes the upgrade if its rollback window has ended.
-    pub(crate) async fn finalize_if_due(&self, state: &State) {
-        let deadline = self.rollback_deadline(state);
-        let is_due = deadline.is_some_and(|deadline| deadline <= state.time_seconds());
-        // A probe of an unreachable member would delay every maintenance round.
-        if is_due
-            && self.members().iter().all(|status| status.is_reachable)
-            && let Err(error) = self
-                .finalize_upgrade("the end of the rollback window")
-                .await
-        {
-            tracing::debug!(%error, "cannot finalize the upgrade; retrying in the next round");
         }
     }
 }

@@ -128,7 +128,7 @@ pub(crate) fn new_incarnation() -> u64 {
 }
 
 /// Writes the initial snapshot of a single-member cluster.
-pub(super) fn write_single_member_snapshot(
+pub(crate) fn write_single_member_snapshot(
     snapshots: &SnapshotStore,
     cluster: &str,
     state: &State,

@@ -113,6 +113,7 @@ mod tests {
             trust_domain: "mesh.local".to_owned(),
             incarnation: 1,
             founding_id: String::new(),
+            defaults_to_application_ports: false,
         });
         assert!(!is_quick(&initialize));
         let entry = entry(vec![Command::Tick, initialize, Command::Tick]);

@@ -56,6 +56,7 @@ fn raft_settings(cluster: &str) -> RaftSettings {
         segment_bytes: 1 << 20,
         timing: Timing::default(),
         clock: controller_core::util::clock::system_millis,
+        count_pending_changes: |_| 0,
         open_log: OpenLog::segments(),
         on_failure: OnFailure(Arc::new(|error| panic!("{error}"))),
     }

@@ -18,7 +18,8 @@ pub const MATCHES_EVERY_OPERATION: &str =
 
 /// Controls which clients may call which workloads. Deny policies are evaluated first, and any
 /// match denies the request. Then, if any Allow policy applies to the port, one of its rules must
-/// match. Plaintext clients have no identity and match no rule that names one.
+/// match. A plaintext client has no identity, so it matches no Allow rule that names one, and every
+/// such Deny rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
@@ -39,7 +40,7 @@ pub struct AuthorizationPolicySpec {
     #[serde(default, skip_serializing_if = "is_default")]
     pub target_ref: Option<PolicyTarget>,
     /// Whether the policy extends to the other backends to which routes send its traffic, such as a
-    /// canary or a mirror. Default: it does not, and `maille check` fails for each such backend.
+    /// canary or a mirror. Default: `Enforce`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub routed_backends: Option<RoutedBackends>,
     /// The action to take when a rule matches. `RequireMTLS` has no rules, and gives the selected
@@ -151,7 +152,7 @@ pub struct Source {
     pub not_identities: Vec<String>,
     /// Trust domains of the client's identity, to which `namespaces` and `notNamespaces` then
     /// refer. A source allows a client of a peered mesh only if it names that mesh's trust domain,
-    /// here or in `identities`.
+    /// here or in `identities`. With this field, a source matches no plaintext client.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("format" = StringFormat::TrustDomain))]
     pub trust_domains: Vec<String>,

@@ -20,7 +20,7 @@ pub const CA_OPTION: &str = "maille.dev/ca-certificates";
 /// of the same name, because workloads receive its key.
 pub const CLIENT_CERTIFICATE_OPTION: &str = "maille.dev/client-certificate";
 
-/// The option that makes gateways accept any certificate of a Service, if its value is `true`.
+/// The option that makes proxies accept any certificate of a Service, if its value is `true`.
 pub(crate) const SKIP_VERIFY_OPTION: &str = "maille.dev/insecure-skip-verify";
 
 /// A `BackendTLSPolicy` object.
@@ -34,8 +34,8 @@ impl BackendTlsPolicy {
     }
 }
 
-/// Makes proxies send the HTTP requests for an ExternalService over TLS, and gateways those for a
-/// Service.
+/// Makes proxies send the HTTP requests for an ExternalService or a Service over TLS. Sidecars use
+/// only mTLS for a Service's meshed endpoints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
@@ -48,7 +48,7 @@ pub struct BackendTlsPolicySpec {
     /// `maille.dev/ca-certificates` holds PEM certificates, which are trusted instead of the
     /// system's. `maille.dev/client-certificate` names a TLS Secret in the policy's namespace,
     /// whose certificate proxies present to an ExternalService. The Secret needs a label of that
-    /// name with the value `true`. `maille.dev/insecure-skip-verify: "true"` makes gateways accept
+    /// name with the value `true`. `maille.dev/insecure-skip-verify: "true"` makes proxies accept
     /// any certificate of a Service. Other options are ignored.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("keyFormat" = StringFormat::AnnotationKey))]
@@ -56,7 +56,7 @@ pub struct BackendTlsPolicySpec {
 }
 
 impl BackendTlsPolicySpec {
-    /// Returns whether gateways accept any certificate of the targeted Services.
+    /// Returns whether proxies accept any certificate of the targeted Services.
     pub fn skips_verification(&self) -> bool {
         let value = self.options.get(SKIP_VERIFY_OPTION);
         value.is_some_and(|value| value == "true")

@@ -35,7 +35,7 @@ pub struct ExternalAuthPolicySpec {
     #[schemars(length(min = 1))]
     pub ports: Vec<PortRef>,
     /// Whether the policy extends to the other backends to which routes send its traffic, such as a
-    /// canary or a mirror. Default: it does not, and `maille check` fails for each such backend.
+    /// canary or a mirror. Default: `Enforce`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub routed_backends: Option<RoutedBackends>,
     /// The authorizer. A Service in another namespace needs a ReferenceGrant. Default: the gateway
@@ -46,7 +46,7 @@ pub struct ExternalAuthPolicySpec {
     /// The authorizer's protocol. Default: `HTTP`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub protocol: AuthProtocol,
-    /// The settings for the protocol `HTTP`.
+    /// The settings for the protocol `HTTP`, which needs `path` or `checkPath`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub http: HttpAuth,
     /// The settings for the protocol `GRPC`.

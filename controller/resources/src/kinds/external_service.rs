@@ -97,8 +97,8 @@ impl ExternalPort {
 pub struct EgressSettings {
     /// The mode of namespaces without an override. `Audit` allows the traffic, and marks what
     /// `Deny` would reject. Default: `Allow`.
-    #[serde(default)]
-    pub mode: EgressMode,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub mode: Option<EgressMode>,
     /// The modes of single namespaces.
     #[serde(default, skip_serializing_if = "is_default")]
     pub overrides: Vec<EgressOverride>,
@@ -108,7 +108,7 @@ impl EgressSettings {
     /// Returns the mode of a namespace's workloads.
     pub fn mode_of(&self, namespace: &str) -> EgressMode {
         let found = self.overrides.iter().find(|it| it.namespace == namespace);
-        found.map_or(self.mode, |it| it.mode)
+        found.map(|it| it.mode).or(self.mode).unwrap_or_default()
     }
 }
 

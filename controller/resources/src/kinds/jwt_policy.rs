@@ -33,7 +33,7 @@ pub struct JwtPolicySpec {
     #[schemars(length(min = 1))]
     pub ports: Vec<PortRef>,
     /// Whether the policy extends to the other backends to which routes send its traffic, such as a
-    /// canary or a mirror. Default: it does not, and `maille check` fails for each such backend.
+    /// canary or a mirror. Default: `Enforce`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub routed_backends: Option<RoutedBackends>,
     /// The issuers whose tokens are accepted.

@@ -20,7 +20,10 @@ pub const SETTINGS_NAME: &str = "default";
 /// The namespace in which `MeshSettings` is stored.
 pub const SETTINGS_NAMESPACE: &str = "maille-system";
 
-/// Mesh-wide settings. A mesh has one MeshSettings, named `default`.
+/// Mesh-wide settings. A mesh has one MeshSettings, named `default`, and a write replaces all of
+/// it. A write that sets a field is rejected if it also ends a protection by omitting it: strict
+/// mTLS, `mtls.port`, the denial of requests or of egress, or `jwt.allowedUrls`. To end one, name
+/// the weaker value, or only remove fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
@@ -32,7 +35,7 @@ pub struct MeshSettingsSpec {
     /// The action for ports to which no `Allow` AuthorizationPolicy applies. `Audit` allows the
     /// traffic and counts what `Deny` would reject. Default: `Allow`.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub default_authorization: DefaultAuthorization,
+    pub default_authorization: Option<DefaultAuthorization>,
     /// The ranges from which virtual IPs are allocated. Default: the defaults of its fields.
     #[serde(default, skip_serializing_if = "is_default")]
     pub vip_range: VipRange,
@@ -76,8 +79,8 @@ pub struct MeshSettingsSpec {
 #[schemars(transform = ordered::<Self>)]
 pub struct Mtls {
     /// The mesh-wide mode. `Strict` rejects plaintext. Default: `Permissive`.
-    #[serde(default)]
-    pub mode: MtlsMode,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub mode: Option<MtlsMode>,
     /// Modes for parts of the mesh. The most specific override wins: ports, then labels, then
     /// namespace.
     // The first override wins a tie.
@@ -85,18 +88,17 @@ pub struct Mtls {
     pub overrides: Vec<MtlsOverride>,
     /// The port that carries mTLS between proxies. With `Application`, NetworkPolicies and
     /// firewalls see the same ports as without the mesh. In a mesh with traffic, go through the
-    /// values in order. Default: `Mesh`.
+    /// values in order. Default: `Application`, or `Mesh` in a mesh that was founded with that.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub port: MtlsPort,
+    pub port: Option<MtlsPort>,
 }
 
 /// The port that carries mTLS between proxies.
 #[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 pub enum MtlsPort {
     /// The mesh port, 4743, which leads to every port of a workload.
-    #[default]
     Mesh,
     /// Servers accept both ports, and clients dial the mesh port.
     PreferMesh,

@@ -107,7 +107,9 @@ pub struct Retries {
     /// The maximum number of retries after the first attempt. 0 disables retries.
     #[schemars(range(max = 10))]
     pub attempts: u32,
-    /// The conditions that trigger a retry. A number is an HTTP status code.
+    /// The conditions that trigger a retry. A number is an HTTP status code. A POST or PATCH that
+    /// may have been processed is retried only for a gRPC status, unless the object has the label
+    /// `maille.dev/retry-methods: all`.
     /// Default: connect-failure, refused-stream, gateway-error.
     #[serde(default, skip_serializing_if = "is_default")]
     pub on: Vec<RetryOn>,
@@ -122,6 +124,21 @@ pub struct Retries {
     /// retries.
     #[serde(default, skip_serializing_if = "is_default")]
     pub budget: Option<RetryBudget>,
+}
+
+impl Retries {
+    /// Returns whether a condition covers requests that a server may have processed, other than by
+    /// their gRPC status.
+    pub fn cover_processed_requests(&self) -> bool {
+        let covers = |condition: &RetryOn| {
+            matches!(
+                condition,
+                RetryOn::ServerError | RetryOn::GatewayError | RetryOn::Reset | RetryOn::Status(_)
+            )
+        };
+        // The default includes `gateway-error`.
+        self.attempts > 0 && (self.on.is_empty() || self.on.iter().any(covers))
+    }
 }
 
 /// A retry condition: a name from Envoy's `retry_on`, or a status code such as `503`.

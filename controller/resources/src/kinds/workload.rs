@@ -8,15 +8,21 @@ use serde::{Deserialize, Serialize};
 
 use super::{AccessLog, AppProtocol, StringFormat, is_default, ordered};
 
+/// The label of a `Workload` that decides whether clients call its addresses in plaintext while no
+/// sidecar is registered: `true` or `false`.
+pub const PLAINTEXT_FALLBACK_LABEL: &str = "maille.dev/plaintext-fallback";
+
 /// An application on a host. Its labels are merged with those of the sidecar that registers under
-/// the same name, and take precedence. A Workload that has addresses but no sidecar is a plaintext
-/// endpoint.
+/// the same name, and take precedence. A Workload that has addresses, and has never had a sidecar,
+/// is a plaintext endpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
 pub struct WorkloadSpec {
-    /// Addresses at which the workload is reached in plaintext while no sidecar has registered it.
-    /// Default: none (reachable only through its sidecar).
+    /// Addresses at which the workload is reached in plaintext until a sidecar registers it. After
+    /// that sidecar stops, they are used only if the label `maille.dev/plaintext-fallback` is
+    /// `true`. With `false`, they are never used. Default: none (reachable only through its
+    /// sidecar).
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("format" = StringFormat::Address))]
     pub addresses: Vec<IpAddr>,

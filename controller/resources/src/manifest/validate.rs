@@ -56,13 +56,14 @@ pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
         route::check_parents(spec.parents(), &object.metadata().namespace, validator);
     }
     egress::check_references(object, validator);
+    traffic_policy::check_retry_methods(object, validator);
     match object {
         AnyObject::Service(object) => service::check(&object.spec, validator),
         AnyObject::HttpRoute(object) => http_route::check(&object.spec, validator),
         AnyObject::GrpcRoute(object) => grpc_route::check(&object.spec, validator),
         AnyObject::TlsRoute(object) => tls_route::check(&object.spec, validator),
         AnyObject::TcpRoute(object) => tcp_route::check(&object.spec, validator),
-        AnyObject::Workload(object) => workload::check(&object.spec, validator),
+        AnyObject::Workload(object) => workload::check(object, validator),
         AnyObject::AuthorizationPolicy(object) => {
             authorization_policy::check(&object.spec, validator)
         }

@@ -83,10 +83,7 @@ fn can_enforce(mesh: &Mesh, workload: &Name) -> bool {
 /// again, and join a Service by the labels that it reports itself.
 fn compare_stopped_host(comparison: &mut Comparison<'_>, workload: &Name) {
     let [before, after] = comparison.change.meshes();
-    if before
-        .workload(workload)
-        .is_none_or(|spec| !spec.addresses.is_empty())
-    {
+    if before.workload(workload).is_none() || !before.plaintext_addresses(workload).is_empty() {
         return;
     }
     for policy in before.policies_of(workload).candidates {

@@ -2,7 +2,7 @@
 
 use super::comparison::Comparison;
 use super::foreign_pods;
-use controller_capabilities::{ended_protections, unusable_authentication};
+use controller_capabilities::{omitted_protections, unusable_authentication};
 use controller_model::attachment::supports_route_kind;
 use controller_model::gateway::Resolver;
 use controller_model::kinds::MeshSettingsSpec;
@@ -38,8 +38,9 @@ pub(crate) fn unresolved_targets(
 pub(super) fn compare(comparison: &mut Comparison<'_>) {
     let (before, after) = (comparison.before, comparison.after);
     if let (Some(settings), None) = (before.settings(), after.settings()) {
-        let ended = ended_protections(&settings.object.spec, &MeshSettingsSpec::default());
-        let ended: Vec<&str> = ended.into_iter().map(|(_, it)| it).collect();
+        let ended =
+            omitted_protections(before, &settings.object.spec, &MeshSettingsSpec::default());
+        let ended = Vec::from_iter(ended.into_iter().map(|omitted| omitted.protection));
         if !ended.is_empty() {
             let ended = ended.join(" and ");
             let text = format!("is deleted, which ends {ended}; apply it again to restore that");

@@ -63,7 +63,11 @@ pub(crate) fn write(mesh: &Mesh, yaml: &str) -> Mesh {
 
 /// Returns a mesh with the Service `web`, the workloads `blue` and `green`, and the Gateway `edge`.
 pub(crate) fn mesh(objects: &[&str]) -> Mesh {
-    let mut log = TestLog::new();
+    mesh_at_level(xds_api::node::LEVEL, objects)
+}
+
+pub(crate) fn mesh_at_level(level: u32, objects: &[&str]) -> Mesh {
+    let mut log = TestLog::at_level(level);
     for app in ["blue", "green"] {
         let registered = Instance {
             name: Name::new("shop", app),

@@ -239,6 +239,21 @@ impl WritePlan {
         self.objects.iter().take(self.write.puts.len())
     }
 
+    /// Rejects the new and edited policies that do not say where their checks go.
+    pub(super) fn require_check_paths(&self, mesh: &Mesh) -> Result<(), Status> {
+        let mut problems = Vec::new();
+        for parsed in self.written() {
+            if let Some((path, message)) = mesh.missing_check_path(&parsed.object) {
+                problems.push(parsed.problem(path, message));
+            }
+        }
+        if problems.is_empty() {
+            Ok(())
+        } else {
+            Err(validation_status(problems))
+        }
+    }
+
     pub(in crate::admin) fn command(&self) -> Command {
         Command::WriteObjects(self.write.clone())
     }

@@ -89,6 +89,9 @@ impl RolloutHandler {
         plan.authorize(principal).await?;
         let state = self.consensus.state().borrow().clone();
         plan.authorize_effects(principal, &state).await?;
+        plan.reject_omissions(&*self.consensus).await?;
+        plan.reject_finalization(&*self.consensus, &state).await?;
+        plan.require_check_paths(state.mesh())?;
         Ok(plan)
     }
 

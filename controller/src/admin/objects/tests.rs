@@ -4,6 +4,7 @@
 mod detachments;
 mod editors;
 mod mixed_files;
+mod preconditions;
 
 use std::time::Duration;
 

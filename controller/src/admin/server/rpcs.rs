@@ -35,6 +35,7 @@ use crate::admin::permissions::{
     VIEW_CONTROLLERS, VIEW_LOADS, VIEW_PROXIES, VIEW_REVOCATIONS, VIEW_TOKENS,
 };
 use crate::admin::tap::TapResponses;
+use crate::admin::traffic;
 use crate::admin::usage::RecentCalls;
 use crate::admin::{backups, protections, strict_ports, view};
 use controller_core::security::peer_ca::Role;
@@ -505,7 +506,7 @@ impl Admin for AdminService {
         let request = request.into_inner();
         let selectors = [&request.either, &request.to, &request.from];
         let visibility = principal.traffic_visibility(&selectors).await?;
-        let response = self.traffic.traffic(request, visibility).await;
+        let response = traffic::query(&*self.traffic, &principal, visibility, request).await;
         response.map(Response::new)
     }
 

@@ -100,7 +100,7 @@ fn default_settings(mesh: &Mesh) -> ImplicitObject {
         "apiVersion": kind.api_version(),
         "kind": kind.name(),
         "metadata": {"name": name.name, "namespace": name.namespace},
-        // A starting point for editing: the two settings that most meshes change.
+        // A starting point for editing: the settings that most meshes change.
         "spec": {
             "mtls": effective["mtls"],
             "defaultAuthorization": effective["defaultAuthorization"],

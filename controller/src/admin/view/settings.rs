@@ -14,11 +14,13 @@ pub(super) fn settings_view(mesh: &Mesh) -> ObjectView {
         .map_or(&defaults, |entry| &entry.object.spec);
     let (v4, v6) = vip::ranges(&spec.vip_range);
     let effective = effective(mesh, spec);
+    let mode = spec.mtls.mode.unwrap_or_default();
+    let authorization = spec.default_authorization.unwrap_or_default();
     ObjectView {
         cells: vec![
-            ("mtls", format!("{:?}", spec.mtls.mode)),
+            ("mtls", format!("{mode:?}")),
             ("overrides", spec.mtls.overrides.len().to_string()),
-            ("authorization", format!("{:?}", spec.default_authorization)),
+            ("authorization", format!("{authorization:?}")),
             ("virtual ips", format!("{v4} {v6}")),
         ],
         wide: Vec::new(),
@@ -37,8 +39,9 @@ pub(super) fn effective(mesh: &Mesh, spec: &MeshSettingsSpec) -> Value {
         .algorithm
         .get_or_insert(xds::default_algorithm(mesh));
     let mut filled = json!(spec);
-    filled["mtls"]["mode"] = json!(spec.mtls.mode);
-    filled["defaultAuthorization"] = json!(spec.default_authorization);
+    filled["mtls"]["mode"] = json!(spec.mtls.mode.unwrap_or_default());
+    filled["mtls"]["port"] = json!(spec.mtls.port.unwrap_or(mesh.default_mtls_port()));
+    filled["defaultAuthorization"] = json!(spec.default_authorization.unwrap_or_default());
     filled["vipRange"] = json!({ "v4": v4.to_string(), "v6": v6.to_string() });
     filled["defaults"]["balancer"] = json!(balancer);
     filled["defaults"]["connectTimeout"] = json!(connect_timeout.unwrap_or(xds::CONNECT_TIMEOUT));

@@ -10,7 +10,7 @@ use xds_api::maille::v1::registration_server::RegistrationServer;
 use super::consensus::StartedRaft;
 use crate::admin::{
     self, AdminBackends, AdminListeners, AdminService, AdminServices, Authenticator,
-    ClientStatusService, MeshObjects, RaftClusterBackend,
+    ClientStatusService, MeshObjects, RaftClusterBackend, count_reported_changes,
 };
 use crate::app::gauges::AlertGauges;
 use crate::app::{AppError, readiness};
@@ -146,12 +146,14 @@ impl AppContext {
         let raft = &self.node.raft;
         raft.set_lease_sink(Arc::new(leases));
         raft.set_query_handler(Arc::new(local.clone()));
-        Arc::new(ClusterClients {
+        let clients = Arc::new(ClusterClients {
             local,
             raft: raft.clone(),
             memory: guard.start(stage, metrics),
             controller: config.name.clone(),
-        })
+        });
+        stage.spawn_until_stopped("reported changes", count_reported_changes(clients.clone()));
+        clients
     }
 
     /// Creates the sync from Kubernetes into the mesh.

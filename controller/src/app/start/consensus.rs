@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tracing::error;
 
+use crate::admin::count_pending_changes;
 use crate::app::cli::failure::BoxError;
 use crate::app::{AppError, RaftOptions};
 use controller_core::config::Config;
@@ -133,6 +134,7 @@ pub(in crate::app) fn settings(
         segment_bytes: RaftSettings::SEGMENT_BYTES,
         timing: options.timing.multiplied(config.raft_multiplier),
         clock: clock::system_millis,
+        count_pending_changes,
         open_log: options.open_log,
         on_failure: OnFailure(Arc::new(exit_process)),
     })

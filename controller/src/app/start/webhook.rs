@@ -116,6 +116,7 @@ impl AppContext {
             (resource_policies, caches.network_policies),
             MeshView {
                 state: self.consensus.state(),
+                consensus: Arc::clone(&self.consensus),
                 proxies,
             },
             AdmissionMetrics::new(&self.metrics),

@@ -9,6 +9,7 @@ use http::{HeaderName, HeaderValue};
 use tonic::Status;
 use tonic::body::Body;
 use tracing::warn;
+use xds_api::maille::v1::HostReport;
 use xds_api::mesh_version::{AHEAD_PREFIX, MeshVersion};
 use xds_api::node::{MULTIPLEX_HEADER, NO_QUORUM_PREFIX, NodeInfo};
 use xds_api::redirection::RedirectionFault;
@@ -88,6 +89,7 @@ pub(super) async fn open(
         spiffe_id: leaf.spiffe_id().unwrap_or_default().to_owned(),
         certificate_not_after: not_after,
         redirection_fault: first.node().and_then(RedirectionFault::from_node),
+        host: first.node().and_then(HostReport::from_node),
     };
     drain.set_has_xds();
     let handle = shared.clients.register(client, drain.clone());

@@ -28,6 +28,7 @@ mod secret;
 mod shared;
 mod split;
 mod tls;
+mod origination;
 mod trace;
 
 pub(crate) use shared::{scoped_resources, wildcard_resources};
@@ -52,6 +53,7 @@ use crate::names::{
 };
 use crate::names::{AuthFilterName, HeaderFilterName, JwtFilterName, PathFilterName};
 use crate::scope::Dialect;
+use controller_model::upgrade::PLAINTEXT_BYPASS_LEVEL;
 use controller_model::{Instance, Mesh, Name};
 
 /// The original-destination cluster for connections that leave the mesh.
@@ -259,6 +261,23 @@ fn application_cluster(workload: &Name, port: u16) -> String {
     let application = AppClusterName {
         workload: workload.clone(),
         port,
+        is_plaintext: false,
+    };
+    application.to_string()
+}
+
+/// Returns the name of the cluster for a port's plaintext clients. By default, a host's Envoy
+/// reaches its application on loopback, which only mTLS clients may use.
+fn plaintext_cluster(mesh: &Mesh, instance: &Instance, port: u16) -> String {
+    let has_default_address = instance
+        .port(port)
+        .is_some_and(|it| it.app_address.is_empty());
+    let application = AppClusterName {
+        workload: instance.name.clone(),
+        port,
+        is_plaintext: mesh.level() >= PLAINTEXT_BYPASS_LEVEL
+            && instance.source.is_none()
+            && has_default_address,
     };
     application.to_string()
 }

@@ -1,6 +1,9 @@
 //! The objects whose traffic changes when a mesh rises to [`BALANCING_LEVEL`]. Each function
 //! compares the translation at the mesh's level with that at the new one.
 
+pub(crate) mod backend_tls;
+pub(crate) mod retries;
+
 use std::collections::BTreeSet;
 
 use xds_api::envoy::config::endpoint::v3::LbEndpoint;

@@ -60,11 +60,13 @@ struct UpstreamEndpoints {
 }
 
 /// Selects a port's endpoints. A gRPC cluster has one transport socket, so unmeshed endpoints are
-/// dropped if any is meshed. A cluster without endpoints does not use plaintext.
+/// dropped if any is meshed. A cluster without endpoints does not use plaintext. gRPC cannot take
+/// the roots of a `BackendTLSPolicy` from xDS, so it gets no unmeshed endpoint under one.
 fn upstream_endpoints(mesh: &Mesh, port: &ServicePortRef) -> UpstreamEndpoints {
     let mut endpoints = mesh.endpoints(&port.service, port.port);
     let meshed = |endpoint: &ServiceEndpoint| endpoint.mesh != MeshMode::None;
-    let plaintext = !endpoints.is_empty() && !endpoints.iter().any(meshed);
+    let needs_tls = mesh.sidecar_tls_policy(&port.service, port.port).is_some();
+    let plaintext = !needs_tls && !endpoints.is_empty() && !endpoints.iter().any(meshed);
     if !plaintext {
         endpoints.retain(meshed);
     }

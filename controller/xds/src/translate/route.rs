@@ -5,8 +5,10 @@ pub(super) mod matching;
 mod retry;
 mod session;
 mod action;
+mod idempotency;
 pub(super) mod fault;
 pub(super) mod filter;
+pub(super) mod connection_auth;
 pub(super) mod gateway;
 pub(super) mod l4;
 pub(super) mod server_side;
@@ -20,6 +22,7 @@ use xds_api::envoy::config::route::v3::{Route, RouteConfiguration};
 use xds_api::type_url::TypeUrl;
 
 use self::action::{ActionBuilder, NO_BACKEND_STATUS, UNAVAILABLE};
+use self::connection_auth::reject_logins;
 use self::filter::RuleRoutes;
 use self::matching::route_match;
 use super::messages::route_configuration;
@@ -30,13 +33,14 @@ use super::{TranslatedResource, cluster_links};
 use crate::names::{PodPort, ServicePortRef};
 use crate::scope::Dialect;
 use controller_capabilities::{Feature, SupportLevel};
+use controller_model::kinds::fields::retry_methods::RetryMethods;
 use controller_model::kinds::route::BackendRejection;
 use controller_model::kinds::route::grpc_match;
 use controller_model::kinds::route::http::mirror::{all_backends, all_backends_mut};
 use controller_model::kinds::route::http::{Filter, Match, Rule};
 use controller_model::kinds::route::precedence::{Precedence, precedence};
 use controller_model::kinds::route::tcp::TcpRule;
-use controller_model::kinds::{GrpcRouteSpec, HttpRouteSpec, TcpRouteSpec};
+use controller_model::kinds::{GrpcRouteSpec, HttpRouteSpec, Object, TcpRouteSpec};
 use controller_model::{Kind, Mesh, Name, ObjectKey};
 
 /// One match of one rule, the unit that Gateway API orders by precedence.
@@ -48,6 +52,8 @@ struct RouteCandidate<'a> {
     precedence: Precedence,
     /// The status to return if there is no backend.
     no_backend_status: u32,
+    /// The label of an `HTTPRoute`.
+    retry_methods: Option<RetryMethods>,
 }
 
 /// Translates a port's routes. `client` is the clients' namespace, if it has consumer routes.
@@ -58,7 +64,10 @@ pub(crate) fn translate(
     port: &ServicePortRef,
     client: Option<&str>,
 ) -> Option<TranslatedResource> {
-    let (configuration, clusters) = route_config(dialect, mesh, &name, port, client)?;
+    let (mut configuration, clusters) = route_config(dialect, mesh, &name, port, client)?;
+    if dialect == Dialect::Envoy {
+        reject_logins(mesh, protocol_of(mesh, port)?, &mut configuration);
+    }
     let links = cluster_links(clusters);
     Some(TranslatedResource::new(name, &configuration, links))
 }
@@ -105,7 +114,7 @@ pub(crate) fn route_config(
     }
     // A service with routes serves only the requests that they match.
     if effective.is_empty() {
-        let default = vec![actions.default_route(port)];
+        let default = default_routes(&actions, port);
         routes = fault::apply(&actions, port, None, None, default);
         clusters.insert(port.resource());
     }
@@ -127,9 +136,23 @@ pub(crate) fn translate_pod(
         listener_port: cluster.port,
         policy: &pod.policy(mesh, port),
     };
-    let configuration = route_configuration(&name, vec![actions.default_route(&cluster)]);
+    let mut configuration = route_configuration(&name, default_routes(&actions, &cluster));
+    if dialect == Dialect::Envoy {
+        reject_logins(mesh, pod.protocol, &mut configuration);
+    }
     let links = vec![(TypeUrl::Cluster, name.clone())];
     Some(TranslatedResource::new(name, &configuration, links))
+}
+
+/// Builds the routes of a port to which no route is attached.
+fn default_routes(actions: &ActionBuilder<'_>, port: &ServicePortRef) -> Vec<Route> {
+    let routes = vec![actions.default_route(port)];
+    let rule = Rule::default();
+    let condition = Match::default();
+    if idempotency::needs_limit(actions, &rule, &condition, None) {
+        return idempotency::limit(actions.dialect, &rule, &condition, routes);
+    }
+    routes
 }
 
 impl RouteCandidate<'_> {
@@ -164,7 +187,11 @@ impl RouteCandidate<'_> {
         let mut extensions = BTreeMap::new();
         if matches!(action, Action::Route(_)) {
             let dialect = actions.dialect;
-            extensions.extend(retry::native_extension(dialect, &self.rule));
+            extensions.extend(retry::native_extension(
+                dialect,
+                &self.rule,
+                RetryMethods::All,
+            ));
             if let Some(config) = &self.rule.session_persistence {
                 extensions.extend(session::route_extension(dialect, &name, config));
             }
@@ -185,6 +212,9 @@ impl RouteCandidate<'_> {
             clusters,
         };
         out.apply_filters();
+        if idempotency::needs_limit(actions, out.rule, out.condition, self.retry_methods) {
+            out.routes = idempotency::limit(actions.dialect, out.rule, out.condition, out.routes);
+        }
         out
     }
 }
@@ -194,7 +224,7 @@ fn candidates<'a>(mesh: &'a Mesh, routes: &[&'a ObjectKey]) -> Vec<RouteCandidat
     let expand = |route: &&'a ObjectKey| match route.kind() {
         Kind::HttpRoute => {
             let entry = mesh.http_routes().get(&route.name);
-            entry.map(|entry| http_candidates(&route.name, &entry.object.spec))
+            entry.map(|entry| http_candidates(&route.name, &entry.object))
         }
         Kind::GrpcRoute => {
             let entry = mesh.grpc_routes().get(&route.name);
@@ -210,9 +240,12 @@ fn candidates<'a>(mesh: &'a Mesh, routes: &[&'a ObjectKey]) -> Vec<RouteCandidat
     routes.iter().filter_map(expand).flatten().collect()
 }
 
-fn http_candidates<'a>(route: &'a Name, spec: &'a HttpRouteSpec) -> Vec<RouteCandidate<'a>> {
+fn http_candidates<'a>(
+    route: &'a Name,
+    object: &'a Object<HttpRouteSpec>,
+) -> Vec<RouteCandidate<'a>> {
     let mut out = Vec::new();
-    for (rule_number, rule) in spec.rules.iter().enumerate() {
+    for (rule_number, rule) in object.spec.rules.iter().enumerate() {
         out.extend(or_match_all(&rule.matches).map(|condition| RouteCandidate {
             route,
             rule_number,
@@ -220,6 +253,7 @@ fn http_candidates<'a>(route: &'a Name, spec: &'a HttpRouteSpec) -> Vec<RouteCan
             precedence: precedence(&condition),
             condition,
             no_backend_status: NO_BACKEND_STATUS,
+            retry_methods: RetryMethods::of(&object.metadata),
         }));
     }
     out
@@ -236,6 +270,7 @@ fn grpc_candidates<'a>(route: &'a Name, spec: &'a GrpcRouteSpec) -> Vec<RouteCan
             precedence: grpc_match::precedence(&condition),
             condition: grpc_match::to_http_match(&condition),
             no_backend_status: UNAVAILABLE,
+            retry_methods: None,
         }));
     }
     out
@@ -255,6 +290,7 @@ fn tcp_candidates<'a>(route: &'a Name, spec: &TcpRouteSpec) -> Vec<RouteCandidat
         precedence: precedence(&Match::default()),
         condition: Match::default(),
         no_backend_status: UNAVAILABLE,
+        retry_methods: None,
     };
     spec.rules.iter().enumerate().map(any).collect()
 }

@@ -20,6 +20,7 @@ use controller_model::testing::{TestLog, puts};
 use controller_model::{Command, Instance, Kind, ObjectKey, Observe, ObservedObject};
 
 mod auth;
+mod backend_tls;
 mod balancing;
 mod cached;
 mod connect_timeouts;
@@ -78,8 +79,13 @@ fn routes(dialect: Dialect, filters: &str) -> (Vec<Route>, Vec<String>) {
     .unwrap();
     let decoded = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
     let links = found.links.iter().map(|(_, name)| name.to_string());
-    let host = decoded.virtual_hosts.into_iter().next().unwrap();
-    (host.routes, links.collect())
+    (own_routes(&decoded).to_vec(), links.collect())
+}
+
+/// Returns the routes of the first virtual host, without Envoy's rejections of logins.
+fn own_routes(config: &RouteConfiguration) -> &[Route] {
+    let routes = &config.virtual_hosts[0].routes;
+    &routes[routes.partition_point(|it| it.name == route::connection_auth::REJECTION_NAME)..]
 }
 
 fn forward_action(dialect: Dialect, filters: &str) -> (RouteAction, Vec<String>) {
@@ -134,7 +140,7 @@ fn route_overrides_or_disables_the_per_try_timeout() {
             let name = "shop/web:80".into();
             let found = translate(dialect, log.state.mesh(), TypeUrl::Route, &name, None).unwrap();
             let decoded = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
-            let Some(Action::Route(action)) = &decoded.virtual_hosts[0].routes[0].action else {
+            let Some(Action::Route(action)) = &own_routes(&decoded)[0].action else {
                 panic!("{decoded:?}")
             };
             let policy = action.retry_policy.as_ref().unwrap();
@@ -160,7 +166,7 @@ fn backend_timeout_covers_the_body() {
             let name = "shop/web:80".into();
             let found = translate(dialect, log.state.mesh(), TypeUrl::Route, &name, None).unwrap();
             let decoded = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
-            decoded.virtual_hosts[0].routes[0].clone()
+            own_routes(&decoded)[0].clone()
         });
         let Some(Action::Route(action)) = envoy.action else {
             panic!("{envoy:?}")
@@ -205,7 +211,7 @@ fn envoy_missing_backend_status_depends_on_route_kind() {
         let (mesh, name) = (log.state.mesh(), "shop/web:80".into());
         let found = translate(Dialect::Envoy, mesh, TypeUrl::Route, &name, None).unwrap();
         let decoded = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
-        let Some(Action::Route(action)) = &decoded.virtual_hosts[0].routes[0].action else {
+        let Some(Action::Route(action)) = &own_routes(&decoded)[0].action else {
             panic!("{decoded:?}")
         };
         assert_eq!(action.cluster_not_found_response_code(), expected, "{kind}");
@@ -227,7 +233,7 @@ fn redirect_does_not_inherit_the_request_port() {
         let actual = [Dialect::Native, Dialect::Envoy].map(|dialect| {
             let found = translate(dialect, log.state.mesh(), TypeUrl::Route, &name, None).unwrap();
             let decoded = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
-            match &decoded.virtual_hosts[0].routes[0].action {
+            match &own_routes(&decoded)[0].action {
                 Some(Action::Redirect(redirect)) => redirect.port_redirect,
                 other => panic!("{other:?}"),
             }
@@ -255,7 +261,7 @@ fn a_leading_dot_in_a_grpc_service_is_ignored() {
         let name = "shop/web:80".into();
         let found = translate(dialect, log.state.mesh(), TypeUrl::Route, &name, None).unwrap();
         let routes = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
-        let condition = routes.virtual_hosts[0].routes[0].r#match.clone().unwrap();
+        let condition = own_routes(&routes)[0].r#match.clone().unwrap();
         assert_eq!(
             condition.path_specifier,
             Some(PathSpecifier::Path("/shop.Cart/Add".to_owned()))
@@ -295,7 +301,7 @@ fn backend_request_header_changes_apply_last() {
     let (mesh, name) = (log.state.mesh(), "shop/web:80".into());
     let found = translate(Dialect::Envoy, mesh, TypeUrl::Route, &name, None).unwrap();
     let decoded = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
-    let route = &decoded.virtual_hosts[0].routes[0];
+    let route = &own_routes(&decoded)[0];
     assert_eq!(route.request_headers_to_add, []);
     assert_eq!(route.request_headers_to_remove, [""; 0]);
     let Some(Action::Route(action)) = &route.action else {

@@ -16,6 +16,9 @@ use controller_model::kinds::mesh_settings::MtlsOverride;
 use controller_model::kinds::{AccessLog, MtlsMode, WorkloadSpec};
 use controller_model::{self as model, Instance, Mesh, MeshMode, Name};
 
+/// The feature level from which access logs hide the values of queries.
+const LOGGED_PARAMETERS_LEVEL: u32 = 6;
+
 /// The service account of a workload that specifies none.
 const DEFAULT_SERVICE_ACCOUNT: &str = "default";
 
@@ -117,7 +120,7 @@ pub(crate) fn mtls_mode(
     let best = applicable.min_by_key(|candidate| Reverse(specificity(candidate)));
     let mesh_default = || {
         mesh.settings()
-            .map(|entry| entry.object.spec.mtls.mode)
+            .and_then(|entry| entry.object.spec.mtls.mode)
             .unwrap_or_default()
     };
     best.map_or_else(mesh_default, |candidate| candidate.mode)
@@ -126,20 +129,29 @@ pub(crate) fn mtls_mode(
 /// Returns the mTLS mode of a workload's port, or `None` if the workload has no sidecar.
 pub fn mtls_at(mesh: &Mesh, workload: &Name, port: u16) -> Option<MtlsMode> {
     let sidecar = mesh.instance(workload)?.mesh();
-    matches!(sidecar, MeshMode::Native | MeshMode::Envoy).then(|| {
-        let labels = mesh.merged_labels(workload);
-        mtls_mode(
-            mesh,
-            workload,
-            &overrides(mesh, workload, &labels),
-            Some(port),
-        )
-    })
+    matches!(sidecar, MeshMode::Native | MeshMode::Envoy)
+        .then(|| configured_mtls(mesh, workload, port))
+}
+
+/// Returns the mTLS mode that a sidecar of a workload would have on a port.
+pub fn configured_mtls(mesh: &Mesh, workload: &Name, port: u16) -> MtlsMode {
+    let overrides = overrides(mesh, workload, &mesh.merged_labels(workload));
+    mtls_mode(mesh, workload, &overrides, Some(port))
 }
 
 /// Returns the domain of the identities in `l5d-client-id`, if the workload's proxy sets it.
 pub(crate) fn linkerd_domain<'a>(mesh: &'a Mesh, workload: &Name) -> Option<&'a str> {
     mesh.instance(workload)?.linkerd_domain.as_deref()
+}
+
+/// Returns the query parameters whose values an access log shows, or `None` at a feature level
+/// that has no such list.
+pub(crate) fn logged_parameters(mesh: &Mesh) -> Option<&[String]> {
+    if mesh.level() < LOGGED_PARAMETERS_LEVEL {
+        return None;
+    }
+    let settings = mesh.settings();
+    Some(settings.map_or(&[], |it| it.object.spec.tap.query_parameters.as_slice()))
 }
 
 /// Returns the inbound access log format from the workload's spec, else its pod, else the mesh

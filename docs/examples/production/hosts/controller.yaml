@@ -12,6 +12,5 @@ peers: ["c1.example.com:4701", "c2.example.com:4701", "c3.example.com:4701"]
 advertise:
   domain: example.com
 
-# maille-backup.timer uses this socket. `maille check` and an alert report a missed backup.
+# maille-backup.timer uses this socket.
 adminSocket: /run/maille/admin.sock
-backupMaxAge: 26h

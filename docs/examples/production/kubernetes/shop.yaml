@@ -17,8 +17,6 @@ kind: AuthorizationPolicy
 metadata: {name: api, namespace: shop}
 spec:
   targetRef: {name: api}
-  # The policy also protects each Service to which a route sends these requests, such as a canary.
-  routedBackends: Enforce
   rules:
     - from:
         # Replace the trust domain with yours.

@@ -135,7 +135,8 @@ impl ProbeRunner {
             return;
         }
         last.clone_from(result);
-        let (container, kind) = (&self.config.container, self.config.kind);
+        let container = self.config.public_name();
+        let kind = self.config.kind;
         match result {
             Ok(()) => info!(%container, %kind, "probe succeeded"),
             Err(failure) => warn!(%container, %kind, reason = %failure.reason, "probe failed"),

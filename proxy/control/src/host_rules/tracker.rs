@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 use xds_api::port_set::PortSet;
-use xds_api::redirection::RedirectionFault;
+use xds_api::redirection::{RedirectionFault, RulesScope};
 
 /// The failed polls after which a watcher counts as stopped. Its restart takes a second or two.
 const MAX_FAILED_POLLS: u32 = 3;
@@ -27,6 +27,8 @@ pub(super) struct RulesStatus {
     pub(super) fault: Option<RedirectionFault>,
     /// The ports whose inbound connections all go to the proxy.
     pub(super) ports: PortSet,
+    /// `None` unless a watcher has described the rules.
+    pub(super) scope: Option<RulesScope>,
 }
 
 impl RulesStatus {
@@ -36,9 +38,18 @@ impl RulesStatus {
         let mut next_ports = || lines.next()?.parse::<PortSet>().ok();
         let ports = next_ports().zip(next_ports());
         let ports = ports.map(|(ports, skipped)| ports.without(&skipped));
+        let ports = ports.unwrap_or_default();
+        // An upgrade replaces the proxy before the watcher, which may send no scope yet.
+        let scope = lines.next().and_then(RulesScope::parse);
+        let scope = scope.unwrap_or_else(|| RulesScope {
+            covered_ports: ports.clone(),
+            explicit_ports: ports.clone(),
+            redirects_egress: false,
+        });
         Self {
             fault,
-            ports: ports.unwrap_or_default(),
+            ports,
+            scope: Some(scope),
         }
     }
 }
@@ -55,7 +66,10 @@ pub(super) struct StatusTracker {
 impl StatusTracker {
     pub(super) fn new(ports: PortSet) -> Self {
         Self {
-            last: RulesStatus { fault: None, ports },
+            last: RulesStatus {
+                ports,
+                ..RulesStatus::default()
+            },
             failed_polls: None,
         }
     }
@@ -88,15 +102,17 @@ impl StatusTracker {
         let lacks_ports =
             status.fault == Some(RedirectionFault::Missing) && status.ports.is_empty();
         if !(lacks_ports && has_rules()) {
-            self.last.ports = status.ports;
+            self.last = status;
         }
     }
 
     fn record_failure(&mut self, has_rules: impl Fn() -> bool) {
         // A watcher that is only restarting may be about to restore the rules.
         let may_return = (self.failed_polls).is_some_and(|count| count < MAX_FAILED_POLLS - 1);
-        if !may_return && !self.last.ports.is_empty() && !has_rules() {
+        let had_rules = !self.last.ports.is_empty() || self.last.scope.is_some();
+        if !may_return && had_rules && !has_rules() {
             self.last.ports = PortSet::default();
+            self.last.scope = None;
         }
         if self.failed_polls.is_some() || !self.last.ports.is_empty() {
             let count = self.failed_polls.unwrap_or(0).saturating_add(1);
@@ -126,7 +142,7 @@ mod tests {
         let statuses = polls.iter().zip(0..).map(|(poll, index)| {
             let uptime = Duration::from_secs(2 * index);
             let status = tracker.update(poll.map(str::to_owned), uptime, || has_rules);
-            status.map_or("?".to_owned(), |RulesStatus { fault, ports }| {
+            status.map_or("?".to_owned(), |RulesStatus { fault, ports, .. }| {
                 format!("{}:{ports}", fault.map_or("", RedirectionFault::name))
             })
         });

@@ -1,7 +1,7 @@
 //! Settings for a Kubernetes pod. Its token and initial trust roots are mounted files, and it needs
 //! no registration.
 
-use super::{HostPort, JoinTokenSource};
+use super::{Config, HostPort, JoinTokenSource};
 use maille_process::config::FieldReader;
 use serde::Serialize;
 use std::path::PathBuf;
@@ -17,6 +17,16 @@ pub struct PodConfig {
     /// the control plane.
     #[serde(rename = "rootsFile")]
     pub roots: PathBuf,
+}
+
+impl Config {
+    /// Returns whether the proxy is an ordinary container beside an application. Such a sidecar
+    /// gets SIGTERM together with the application, and is the only one that needs a `drainDelay`.
+    ///
+    /// A field cannot state this, because a pod may pin a proxy image that would reject the field.
+    pub fn is_non_native_sidecar(&self) -> bool {
+        self.pod.is_some() && self.gateway.is_none() && !self.drain_delay.is_zero()
+    }
 }
 
 impl PodConfig {

@@ -10,6 +10,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
+use xds_api::allow_list::REDACTED;
+use xds_api::hooks;
 
 /// A pod has few containers, each with at most three probes.
 const MAX_PROBES: usize = 192;
@@ -22,7 +24,7 @@ const ACTION_KINDS: [&str; 3] = ["http", "grpc", "tcp"];
 /// One probe of one container, served at `/probe/<container>/<kind>`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ContainerProbe {
-    /// The container's name.
+    /// The container's name. That of a hook ends with a secret.
     pub container: DnsLabel,
     pub kind: ProbeKind,
     /// How long the kubelet waits for the result.
@@ -134,6 +136,24 @@ pub(super) fn read(fields: &mut FieldReader) -> Vec<ContainerProbe> {
 }
 
 impl ContainerProbe {
+    /// Returns the container's name without the secret of a hook.
+    pub fn public_name(&self) -> &str {
+        hooks::without_secret(self.container.as_str())
+    }
+
+    /// Removes the secret of a hook, and the values of all headers.
+    pub(super) fn hide_secrets(&mut self) {
+        // Without its secret, a name can only be invalid if it ends with a dash.
+        if let Ok(name) = self.public_name().trim_end_matches('-').parse() {
+            self.container = name;
+        }
+        if let ProbeAction::Http(http) = &mut self.action {
+            for (_, value) in &mut http.headers {
+                *value = HeaderValue::from_static(REDACTED);
+            }
+        }
+    }
+
     fn read(mut fields: FieldReader) -> Option<Self> {
         fields.require("container");
         fields.require("kind");

@@ -1,7 +1,7 @@
 //! Settings of the data path: HTTP and TCP limits, and how the application learns its client's
 //! address.
 
-use super::values::duration_text;
+use super::values::{duration_text, optional_duration_text};
 use maille_process::config::FieldReader;
 use proxy_rules::filter::ForwardedFor;
 use serde::Serialize;
@@ -34,8 +34,9 @@ pub struct HttpLimits {
     /// `SETTINGS_MAX_CONCURRENT_STREAMS` for clients that are not Maille sidecars.
     pub max_concurrent_streams: u32,
     /// How long a request waits while the host of the server's sidecar acknowledges no packets.
-    #[serde(serialize_with = "duration_text")]
-    pub unreachable_timeout: Duration,
+    /// With `None`, it waits until the endpoint is also removed, or TCP gives up.
+    #[serde(serialize_with = "optional_duration_text")]
+    pub unreachable_timeout: Option<Duration>,
 }
 
 impl Default for HttpLimits {
@@ -47,7 +48,8 @@ impl Default for HttpLimits {
             max_headers: 10_000,
             // Four to ten times the default of nginx, Apache, Tomcat, Go and Kestrel.
             max_concurrent_streams: 1_000,
-            unreachable_timeout: MIN_PEER_TIMEOUT,
+            // The server may still complete the request, so failing it would report a wrong result.
+            unreachable_timeout: None,
         }
     }
 }
@@ -64,9 +66,7 @@ impl HttpLimits {
                 CONCURRENT_STREAMS,
                 default.max_concurrent_streams,
             ),
-            unreachable_timeout: fields
-                .duration("unreachableTimeout", PEER_TIMEOUT)
-                .unwrap_or(default.unreachable_timeout),
+            unreachable_timeout: fields.duration("unreachableTimeout", PEER_TIMEOUT),
         };
         fields.finish();
         limits

@@ -164,3 +164,14 @@ pub(super) fn duration_text<S: Serializer>(
         _ => serializer.collect_str(&format_args!("{}ns", duration.as_nanos())),
     }
 }
+
+/// Like [`duration_text`], with null for an unset duration.
+pub(super) fn optional_duration_text<S: Serializer>(
+    duration: &Option<Duration>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    match duration {
+        Some(duration) => duration_text(duration, serializer),
+        None => serializer.serialize_none(),
+    }
+}

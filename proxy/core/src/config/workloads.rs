@@ -64,6 +64,19 @@ impl ProxyConfig {
         }
     }
 
+    /// Like [`Self::to_yaml`], but also without the secrets of probes and hooks.
+    pub fn to_public_yaml(&self) -> String {
+        let mut public = self.clone();
+        let configs = match &mut public {
+            Self::Single(config) => std::slice::from_mut(&mut **config),
+            Self::Multiple(_, configs) => configs,
+        };
+        for probe in configs.iter_mut().flat_map(|config| &mut config.probes) {
+            probe.hide_secrets();
+        }
+        public.to_yaml()
+    }
+
     /// Renders the resolved config as YAML, with join tokens redacted.
     pub fn to_yaml(&self) -> String {
         match self {

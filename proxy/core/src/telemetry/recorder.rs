@@ -13,7 +13,7 @@ use crate::telemetry::record::{
 };
 use crate::telemetry::traffic::TrafficMonitor;
 use http::Request;
-use proxy_rules::snapshot::AccessLogFormat;
+use proxy_rules::snapshot::AccessLogConfig;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub struct Recorder {
     counters: Counters,
     /// The load report entry of the attempt that produced the response.
     load: Option<InFlightGuard>,
-    access_log: Option<(AccessLog, AccessLogFormat)>,
+    access_log: Option<(AccessLog, Arc<AccessLogConfig>)>,
     traffic: TrafficMonitor,
     /// The duration from which a cancelled gRPC call has missed its deadline.
     deadline: Option<Duration>,
@@ -106,8 +106,8 @@ impl Recorder {
     }
 
     /// Writes the record to the access log at completion. Call this before [`Self::inspect`].
-    pub fn log_to(&mut self, log: &AccessLog, format: AccessLogFormat) {
-        self.access_log = Some((log.clone(), format));
+    pub fn log_to(&mut self, log: &AccessLog, config: &Arc<AccessLogConfig>) {
+        self.access_log = Some((log.clone(), Arc::clone(config)));
         if self.record.kind == RecordKind::Connection {
             self.record.details = Some(RecordDetails::new(None));
         }
@@ -163,8 +163,8 @@ impl Drop for Recorder {
         record.finish_trace();
         record.log_completion();
         self.counters.count(record);
-        if let Some((log, format)) = &self.access_log {
-            log.write_record(record, *format);
+        if let Some((log, config)) = &self.access_log {
+            log.write_record(record, config);
         }
         self.traffic.complete(record);
     }

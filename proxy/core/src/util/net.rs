@@ -21,7 +21,8 @@ pub use prefixed::Prefixed;
 pub use redirected::{has_virtual_routes, is_local, is_redirected, source_address};
 pub use service_manager::{ServiceManager, notify_ready};
 pub use sock_diag::{
-    SockDiag, SocketOwner, is_trusted_uid, min_round_trip, retransmissions, unacknowledged_bytes,
+    SockDiag, SocketOwner, is_trusted_uid, listen_addresses, min_round_trip, retransmissions,
+    unacknowledged_bytes,
 };
 pub(crate) use source_ports::ephemeral_ports;
 pub use transparent::{TransparentSockets, acquire_capability, drop_capability, is_transparent};

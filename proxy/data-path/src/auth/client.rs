@@ -67,7 +67,7 @@ impl AuthorizerClient {
         }
     }
 
-    /// Makes this a gateway's client, which applies the `BackendTLSPolicy` of a Service.
+    /// Makes this a gateway's client, which applies a `BackendTLSPolicy` to meshed endpoints too.
     pub(crate) fn for_gateway(mut self) -> Self {
         self.is_gateway = true;
         self

@@ -39,7 +39,8 @@ fn n_endpoints(count: u16) -> Arc<Endpoints> {
 fn cluster(balancing: Balancing) -> Cluster {
     Cluster {
         external: None,
-        gateway_tls: None,
+        backend_tls: None,
+        sidecars_originate_tls: false,
         is_http2: false,
         slow_start: None,
         affinity_timeout: None,

@@ -13,7 +13,7 @@ use proxy_rules::edge::host::{self, NormalizedHost};
 use proxy_rules::edge::trusted_headers::TrustedHeaders;
 use proxy_rules::redirect::ListenerOrigin;
 use proxy_rules::snapshot::{
-    AccessLogFormat, AcmeChallenge, Gateway, GatewayListener, GatewayPolicy, GatewayPort,
+    AccessLogConfig, AcmeChallenge, Gateway, GatewayListener, GatewayPolicy, GatewayPort,
     GatewaySnapshot, HttpPolicy, ListenerProtocol, RuleScope, Snapshot, TracingConfig, VirtualHost,
 };
 use rustls::ServerConfig;
@@ -46,7 +46,7 @@ pub(super) struct HostView {
     /// The metrics of requests that reach no backend.
     pub(super) unrouted: Arc<RequestMetrics>,
     pub(super) gateway: Arc<Gateway>,
-    pub(super) access_log: Option<AccessLogFormat>,
+    pub(super) access_log: Option<Arc<AccessLogConfig>>,
     pub(super) tracing: Option<Arc<TracingConfig>>,
 }
 
@@ -202,7 +202,10 @@ impl GatewayServer {
             }),
             service,
             gateway: served.gateway.clone(),
-            access_log: snapshot.inbound.as_ref().and_then(|it| it.access_log),
+            access_log: snapshot
+                .inbound
+                .as_ref()
+                .and_then(|it| it.access_log.clone()),
             tracing: snapshot.tracing().cloned(),
         })
     }

@@ -39,8 +39,8 @@ impl EdgeClient {
     /// Makes the access log include the connection, if that log is enabled.
     pub(super) fn log(&self, recorder: &mut Recorder) {
         let shared = &self.server.shared;
-        if let Some(format) = shared.snapshot(|it| it.inbound.as_ref()?.access_log) {
-            recorder.log_to(&shared.access_log, format);
+        if let Some(config) = shared.snapshot(|it| it.inbound.as_ref()?.access_log.clone()) {
+            recorder.log_to(&shared.access_log, &config);
         }
     }
 

@@ -234,8 +234,8 @@ impl EdgeHandler {
         let kind = style.record_kind();
         let record = Record::new(Direction::Outbound, kind, view.service.clone());
         let mut recorder = Recorder::request(record, &view.unrouted, &shared.traffic);
-        if let Some(format) = view.access_log {
-            recorder.log_to(&shared.access_log, format);
+        if let Some(config) = &view.access_log {
+            recorder.log_to(&shared.access_log, config);
         }
         if let Some(details) = recorder.inspect(&request) {
             request.body_mut().set_counter(&details.received);

@@ -106,7 +106,8 @@ pub(super) async fn forward(
     recorder.record.attempts = 1;
     view.record_connection_verdict(&mut recorder.record);
     let open = recorder.open(&caller.inbound.shared.metrics);
-    let (first_line, revoked) = (view.first_line(), wait_until_denied(caller, view.port));
+    let first_line = view.first_line(&caller.inbound.shared.limiter);
+    let revoked = wait_until_denied(caller, view.port);
     if let Err(error) = relay(client, application, first_line, &open.metrics, revoked).await {
         tracing::debug!(%error, "opaque connection failed");
         recorder.record.reason = relay_reason(&error);

@@ -3,7 +3,7 @@
 //!
 //! Other clients can have the node's address too, behind a NodePort. The proxy therefore never
 //! forwards a connection past the policy. It runs the declared probe itself, and sends only the
-//! result.
+//! result. A hook has effects, so its request must also have the secret from the pod's spec.
 
 use super::request::InboundCaller;
 use bytes::Bytes;
@@ -23,6 +23,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
+use xds_api::hooks::SECRET_HEADER;
 
 const GRPC_METHOD: &str = "/grpc.health.v1.Health/Check";
 /// The starts of the kubelet's user agents for probes and hooks.
@@ -138,8 +139,11 @@ fn matches(action: &ProbeAction, request: &Request<Body>) -> bool {
             let has_agent = declared.map_or(agent.is_some_and(is_kubelet), |(_, declared)| {
                 agent.map_or(declared.is_empty(), |agent| agent == declared)
             });
+            let secret = http.headers.iter().find(|(name, _)| name == SECRET_HEADER);
+            let has_secret =
+                secret.is_none_or(|(name, secret)| request.headers().get(name) == Some(secret));
             let target = request.uri().path_and_query().map(|it| it.as_str());
-            request.method() == Method::GET && target == Some(&http.path) && has_agent
+            request.method() == Method::GET && target == Some(&http.path) && has_agent && has_secret
         }
         ProbeAction::Grpc { .. } => {
             request.uri().path() == GRPC_METHOD && agent.is_some_and(is_kubelet)
@@ -193,4 +197,30 @@ impl Handler for ProbeHandler {
     }
 
     fn count_rejection(&self, _failure: Failure) {}
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use proxy_core::config::HttpGetAction;
+
+    #[test]
+    fn a_hook_needs_its_secret() {
+        let hook = ProbeAction::Http(HttpGetAction {
+            port: 8080,
+            path: "/shutdown".to_owned(),
+            scheme: ProbeScheme::Http,
+            host: String::new(),
+            headers: vec![(SECRET_HEADER.parse().unwrap(), "right".parse().unwrap())],
+        });
+        for (secret, expected) in [(None, false), (Some("wrong"), false), (Some("right"), true)] {
+            let mut request = Request::get("/shutdown").header(USER_AGENT, "kube-lifecycle/1.34");
+            if let Some(secret) = secret {
+                request = request.header(SECRET_HEADER, secret);
+            }
+            let request = request.body(Body::empty()).unwrap();
+            assert_eq!(matches(&hook, &request), expected, "{secret:?}");
+        }
+    }
 }

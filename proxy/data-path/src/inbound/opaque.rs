@@ -2,11 +2,12 @@
 
 use super::port::PortView;
 use super::request::InboundCaller;
+use crate::rate_limit::RateLimiter;
 use proxy_core::telemetry::record::{EndReason, RecordKind};
 use proxy_core::telemetry::recorder::Recorder;
 use proxy_rules::snapshot::Protocol;
 use proxy_wire::http::Failure;
-use proxy_wire::tcp::{FirstLine, HiddenRequest, Stream};
+use proxy_wire::tcp::{FirstLine, HiddenRequest, Stream, VersionlessRequests};
 use std::io;
 
 /// The reason why a connection does not reach the application.
@@ -51,10 +52,19 @@ impl PortView {
 
     /// Returns the initial state of the check for a hidden HTTP request. Ports that are declared
     /// opaque skip the check.
-    pub(super) fn first_line(&self) -> FirstLine {
-        match self.policy.protocol {
-            Protocol::Tcp | Protocol::Tls => FirstLine::DONE,
-            _ => FirstLine::EMPTY,
+    pub(super) fn first_line(&self, limiter: &RateLimiter) -> FirstLine {
+        if matches!(self.policy.protocol, Protocol::Tcp | Protocol::Tls) {
+            return FirstLine::DONE;
+        }
+        if !self.rejects_versionless_requests() {
+            return FirstLine::EMPTY;
+        }
+        // Without an identity header, such a request can bypass only a rate limit. Elsewhere it
+        // may be the health check of a load balancer, or a command of Redis.
+        if self.limits_detected_requests() && limiter.is_http_port(self.port) {
+            FirstLine::rejecting(VersionlessRequests::All)
+        } else {
+            FirstLine::rejecting(VersionlessRequests::WithIdentity)
         }
     }
 }
@@ -76,8 +86,8 @@ impl InboundCaller {
         let shared = &self.inbound.shared;
         let record = self.record(view, RecordKind::Connection);
         let mut recorder = Recorder::connection(record, &shared.metrics, &shared.traffic);
-        if let Some(format) = view.access_log() {
-            recorder.log_to(&shared.access_log, format);
+        if let Some(config) = view.access_log() {
+            recorder.log_to(&shared.access_log, config);
         }
         recorder
     }

@@ -22,7 +22,7 @@ use proxy_rules::policy::{
     may_drain,
 };
 use proxy_rules::snapshot;
-use proxy_rules::snapshot::{AccessLogFormat, InboundPort, Protocol, TracingConfig};
+use proxy_rules::snapshot::{AccessLogConfig, InboundPort, Protocol, TracingConfig};
 use proxy_wire::http::HttpClient;
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -111,8 +111,10 @@ impl Inbound {
         let inbound = self
             .shared
             .snapshot(|snapshot| snapshot.inbound_policies().cloned())?;
-        let application =
-            |dedicated_to: Option<&PeerIdentity>| self.application(port, addrs, dedicated_to);
+        let reach = self.reach(&inbound, port, peer);
+        let application = |dedicated_to: Option<&PeerIdentity>| {
+            self.application(port, addrs, reach, dedicated_to)
+        };
         Some(Arc::new(PortView::new(
             &self.shared,
             inbound,
@@ -224,9 +226,21 @@ impl PortView {
         self.inbound.listening.on_application_ports
     }
 
+    /// Returns whether the port looks for request lines without a version.
+    pub(super) fn rejects_versionless_requests(&self) -> bool {
+        self.inbound.rejects_versionless_requests
+    }
+
+    /// Returns whether the port has an enforced rate limit, but no declared protocol.
+    pub(super) fn limits_detected_requests(&self) -> bool {
+        let mut policies = self.inbound.rate_limits.iter();
+        self.policy.protocol == Protocol::Detect
+            && policies.any(|policy| !policy.audit && policy.covers(self.port))
+    }
+
     /// Returns the access log format, if access logging is enabled.
-    pub(super) fn access_log(&self) -> Option<AccessLogFormat> {
-        self.inbound.access_log
+    pub(super) fn access_log(&self) -> Option<&Arc<AccessLogConfig>> {
+        self.inbound.access_log.as_ref()
     }
 
     /// Returns the tracing config, if tracing is enabled.

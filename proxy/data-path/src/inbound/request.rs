@@ -155,8 +155,8 @@ impl InboundCaller {
             self.record(&view, style.record_kind()),
         );
         let mut recorder = Recorder::request(record, &view.requests, &shared.traffic);
-        if let Some(format) = view.access_log() {
-            recorder.log_to(&shared.access_log, format);
+        if let Some(config) = view.access_log() {
+            recorder.log_to(&shared.access_log, config);
         }
         if let Some(details) = recorder.inspect(&request) {
             request.body_mut().set_counter(&details.received);
@@ -239,7 +239,11 @@ impl InboundCaller {
                 let request = Box::new(Request::from_parts(head, body));
                 // The number of waiting requests is limited at their source.
                 let sending = application.exchange(request, || Ok(()));
-                sending.await.map_err(|error| error.failure())?
+                let response = sending.await.map_err(|error| error.failure())?;
+                if view.limits_detected_requests() {
+                    self.inbound.shared.limiter.add_http_port(view.port);
+                }
+                response
             }
             Err(stop) => filter_response(stop)?,
         };

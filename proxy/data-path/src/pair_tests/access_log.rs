@@ -64,7 +64,7 @@ async fn json_format_escapes_client_input() {
     )
     .await;
     pair.enable_access_log(AccessLogFormat::Json);
-    let forged = "POST /a%0a%22?b=\\n HTTP/1.1\r\nhost: api\r\nuser-agent: x\",\"status\":200,\"y\":\"\\\r\nx-request-id: 7\r\ncontent-length: 5\r\nconnection: close\r\n\r\nhello";
+    let forged = "POST /a%0a%22?b=\\n&code=secret HTTP/1.1\r\nhost: api\r\nuser-agent: x\",\"status\":200,\"y\":\"\\\r\nx-request-id: 7\r\ncontent-length: 5\r\nconnection: close\r\n\r\nhello";
     let response = send_raw(pair.listen, forged).await;
     let body = response.split_once("\r\n\r\n").unwrap().1;
     send_raw(
@@ -77,7 +77,7 @@ async fn json_format_escapes_client_input() {
     assert_eq!(
         stable_fields(&lines[0]),
         json!({
-            "protocol": "HTTP/1.1", "method": "POST", "path": "/a%0a%22?b=\\n", "host": "api", "status": 200, "peer": CLIENT, "tls": "mesh",
+            "protocol": "HTTP/1.1", "method": "POST", "path": "/a%0a%22?b=\\n&code=*", "host": "api", "status": 200, "peer": CLIENT, "tls": "mesh",
             "bytes_in": 5, "bytes_out": body.len(), "user_agent": "x\",\"status\":200,\"y\":\"\\", "request_id": "7",
             "audit": "demo/later",
         })
@@ -94,14 +94,14 @@ async fn json_format_escapes_client_input() {
 async fn apache_format_escapes_client_input() {
     let pair = ProxyPair::new(echo_server(), Protocol::Http1).await;
     pair.enable_access_log(AccessLogFormat::Apache);
-    let request = "HEAD /a?b HTTP/1.1\r\nhost: api\r\nuser-agent: x\" 200 \"\\\r\nreferer: http://r/\r\nconnection: close\r\n\r\n";
+    let request = "HEAD /a?b&code=secret HTTP/1.1\r\nhost: api\r\nuser-agent: x\" 200 \"\\\r\nreferer: http://r/?key=secret&b=1\r\nconnection: close\r\n\r\n";
     send_raw(pair.listen, request).await;
     let lines = wait_for_lines(&pair, 1).await;
     let (start, rest) = lines[0].split_once('[').unwrap();
     assert_eq!(start, format!("127.0.0.1 - {CLIENT} "));
     let (time, rest) = rest.split_once("] ").unwrap();
     assert!(time.ends_with(" +0000") && time.len() == 26, "{time}");
-    let expected = r#""HEAD /a?b HTTP/1.1" 200 0 "http://r/" "x\" 200 \"\\""#;
+    let expected = r#""HEAD /a?b&code=* HTTP/1.1" 200 0 "http://r/?key=*&b=1" "x\" 200 \"\\""#;
     assert_eq!(rest, expected);
 }
 

@@ -2,6 +2,8 @@
 //! application's own TLS.
 #![allow(clippy::unwrap_used)]
 
+mod versionless;
+
 use crate::pair::{ProxyPair, endpoint};
 use proxy_core::testing::apps::{self, TEST_TIMEOUT, echo_server};
 use proxy_core::testing::{CLIENT, free_address, listener};

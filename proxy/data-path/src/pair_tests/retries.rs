@@ -48,6 +48,7 @@ fn failing_server(fails: usize) -> (SocketAddr, Arc<AtomicUsize>) {
 fn policy(limit: u32) -> RetryPolicy {
     RetryPolicy {
         safe_only: false,
+        idempotent_only: false,
         on: RetryOn {
             server_error: true,
             ..RetryOn::default()

@@ -147,7 +147,7 @@ async fn a_post_waits_for_a_sidecar_whose_host_acknowledges() {
 }
 
 #[tokio::test]
-async fn a_request_in_flight_fails_when_its_host_disappears() {
+async fn a_post_in_flight_fails_once_its_silent_host_is_withdrawn() {
     if skip_unless_root() {
         return;
     }
@@ -163,13 +163,14 @@ async fn a_request_in_flight_fails_when_its_host_disappears() {
     let pair = ProxyPair::new(slow, Protocol::Http1).await;
     let mut post = tokio::spawn(apps::send_raw(pair.listen, POST));
     let _unanswered = arrivals.recv().await.unwrap();
-    assert!(timeout(Duration::from_secs(2), &mut post).await.is_err());
     drop_packets(&pair, "-A");
+    assert!(timeout(PAUSE, &mut post).await.is_err());
+    pair.endpoints(Vec::new());
     assert!(post.await.unwrap().starts_with("HTTP/1.1 503 "));
 }
 
 #[tokio::test]
-async fn posts_to_an_unreachable_host_fail_while_gets_fail_over() {
+async fn a_post_waits_for_an_unreachable_host_while_gets_fail_over() {
     if skip_unless_root() {
         return;
     }
@@ -202,6 +203,9 @@ async fn posts_to_an_unreachable_host_fail_while_gets_fail_over() {
         );
     }
     let mut status = [0; 12];
+    let early = timeout(Duration::from_secs(1), post.read_exact(&mut status)).await;
+    assert!(early.is_err(), "{early:?}");
+    pair.endpoints(Vec::new());
     timeout(RECOVERY, post.read_exact(&mut status))
         .await
         .unwrap()

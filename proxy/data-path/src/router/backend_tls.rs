@@ -1,14 +1,15 @@
-//! A gateway's TLS to an endpoint whose Service has a `BackendTLSPolicy`. It runs inside an opaque
-//! connection, so a meshed endpoint is still reached over mTLS.
+//! The TLS to an endpoint whose Service has a `BackendTLSPolicy`. It runs inside an opaque
+//! connection, so a gateway still reaches a meshed endpoint over mTLS.
 
 use super::endpoint::{EndpointClient, OpaqueError};
 use crate::shared::WorkerContext;
 use futures_util::future::BoxFuture;
 use proxy_core::config::HttpLimits;
+use proxy_core::telemetry::metrics::LocalityLoad;
 use proxy_core::util::log_throttle::LogThrottle;
 use proxy_core::util::memory::StallAccount;
 use proxy_core::util::supervise::Tasks;
-use proxy_rules::snapshot::TlsOrigination;
+use proxy_rules::snapshot::{Cluster, Endpoint};
 use proxy_wire::delivery::Delivery;
 use proxy_wire::http::HttpClient;
 use proxy_wire::tcp::Stream;
@@ -41,20 +42,25 @@ struct BackendTlsConnector {
 }
 
 impl BackendTls {
+    /// Returns `None` unless the cluster is a Service with a policy.
     pub(super) fn new(
-        settings: &TlsOrigination,
-        carrier: EndpointClient,
-        stalls: StallAccount,
-        address: SocketAddr,
-        timeout: Duration,
+        cluster: &Cluster,
+        endpoint: &Endpoint,
         shared: &WorkerContext,
-    ) -> Self {
+        load: &Arc<LocalityLoad>,
+    ) -> Option<Self> {
+        if cluster.external.is_some() {
+            return None;
+        }
+        let settings = cluster.backend_tls.as_ref()?;
+        let carrier = EndpointClient::new(cluster, endpoint, shared, load.clone());
+        let timeout = carrier.timeout.limit;
         let snapshots = shared.resolver.snapshots();
         let tls = |is_http2| ExternalTlsClient::new(settings, is_http2).for_gateway(snapshots);
         let connector = Arc::new(BackendTlsConnector {
             carrier,
-            stalls,
-            address,
+            stalls: StallAccount::named(&cluster.name),
+            address: endpoint.address,
             tls: [false, true].map(tls),
             limits: shared.limits,
             tasks: shared.tasks.clone(),
@@ -62,10 +68,10 @@ impl BackendTls {
         });
         let http2 = Http2Pool::custom(connector.clone(), shared.limits, shared.tasks.clone());
         let client = HttpClient::custom(connector.clone(), http2, timeout, shared.tasks.clone());
-        Self {
+        Some(Self {
             client: Arc::new(client),
             connector,
-        }
+        })
     }
 
     /// Opens a connection for opaque bytes.

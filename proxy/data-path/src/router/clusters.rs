@@ -1,6 +1,7 @@
 //! The load balancer of each cluster. Destinations share it, and it outlives changes to them.
 
 use super::Router;
+use super::backend_tls::BackendTls;
 use super::connect_timeout::ConnectTimeout;
 use super::destination::{BoundBackend, Destination};
 use super::endpoint::EndpointClient;
@@ -58,8 +59,11 @@ impl Router {
                 None => EndpointClient::new(cluster, endpoint, &self.shared, load),
             };
             if self.is_gateway {
-                let backend = GatewayBackend::new(cluster, endpoint, &self.shared, &client.load);
-                client.gateway = Some(Box::new(backend));
+                client.gateway = Some(GatewayBackend::new(cluster));
+            }
+            if self.is_gateway || (cluster.sidecars_originate_tls && endpoint.mesh.is_none()) {
+                let tls = BackendTls::new(cluster, endpoint, &self.shared, &client.load);
+                client.tls = tls.map(Box::new);
             }
             client
         };

@@ -68,7 +68,7 @@ impl Router {
             let host = (record.host.clone(), client.dialled.as_deref());
             let (endpoint, timeout) = (&lease.state.data, lease.state.data.timeout);
             let connecting = async {
-                match endpoint.backend_tls() {
+                match &endpoint.tls {
                     Some(tls) if destination.originates_tls => tls.connect(timeout.limit).await,
                     _ => endpoint.connect(timeout.limit, host, on_connected).await,
                 }

@@ -2,11 +2,11 @@
 
 use super::backend_tls::BackendTls;
 use super::connect_timeout::ConnectTimeout;
-use super::external::ExternalClient;
+use super::external::{ExternalClient, use_https};
 use super::gateway::GatewayBackend;
 use super::listing::EndpointListing;
 use crate::shared::WorkerContext;
-use http::{HeaderValue, Response};
+use http::{HeaderValue, Response, Version};
 use proxy_core::telemetry::metrics::LocalityLoad;
 use proxy_core::util::dns_client::DialledAddress;
 use proxy_core::util::net::{ConnectError, Dialer};
@@ -32,7 +32,9 @@ pub(super) struct EndpointClient {
     /// The counters of the locality that the endpoint had when it was added.
     pub(super) load: Arc<LocalityLoad>,
     /// Set if this proxy is a gateway.
-    pub(super) gateway: Option<Box<GatewayBackend>>,
+    pub(super) gateway: Option<GatewayBackend>,
+    /// The TLS that a `BackendTLSPolicy` requires of this proxy.
+    pub(super) tls: Option<Box<BackendTls>>,
     /// Whether the endpoint is in a peered mesh, to whose controllers its sidecar reports.
     is_remote: bool,
 }
@@ -90,6 +92,7 @@ impl EndpointClient {
             timeout,
             load,
             gateway: None,
+            tls: None,
             is_remote: endpoint.is_remote(),
         }
     }
@@ -104,13 +107,9 @@ impl EndpointClient {
             timeout,
             load,
             gateway: None,
+            tls: None,
             is_remote: false,
         }
-    }
-
-    /// Returns the TLS that a `BackendTLSPolicy` requires of a gateway.
-    pub(super) fn backend_tls(&self) -> Option<&BackendTls> {
-        self.gateway.as_ref()?.tls.as_ref()
     }
 
     /// Sends a request. See [`exchange`] for the callbacks.
@@ -124,7 +123,10 @@ impl EndpointClient {
         if let Some(backend) = &self.gateway {
             backend.convert(&mut request);
         }
-        if let Some(tls) = self.backend_tls() {
+        if let Some(tls) = &self.tls {
+            if request.version() == Version::HTTP_2 {
+                use_https(request.uri_mut());
+            }
             // Boxed, so that it takes no space in the tasks of other requests.
             return Box::pin(tls.client.exchange(request, queue)).await;
         }
@@ -161,7 +163,7 @@ impl EndpointClient {
     /// Returns whether requests go to a native sidecar of this mesh.
     pub(super) fn is_native_sidecar(&self) -> bool {
         matches!(self.transport, EndpointTransport::Mesh { .. })
-            && self.backend_tls().is_none()
+            && self.tls.is_none()
             && !self.is_remote
     }
 
@@ -181,7 +183,7 @@ impl EndpointClient {
             // It is the only endpoint of its cluster.
             EndpointTransport::External(_) => None,
         };
-        let client = self.backend_tls().map(|tls| &tls.client).or(client);
+        let client = self.tls.as_ref().map(|tls| &tls.client).or(client);
         client.is_some_and(|client| client.has_pinned_connection(auth))
     }
 

@@ -188,7 +188,7 @@ fn candidates(resolved: &[IpAddr], dialled: Option<DialledAddress>) -> Arc<[IpAd
 }
 
 /// Changes the `:scheme` of an HTTP/2 request, which servers compare with the transport.
-fn use_https(uri: &mut Uri) {
+pub(super) fn use_https(uri: &mut Uri) {
     let mut parts = uri.clone().into_parts();
     parts.scheme = parts.scheme.map(|_| Scheme::HTTPS);
     if let Ok(changed) = Uri::from_parts(parts) {

@@ -1,19 +1,13 @@
 //! Converts a gateway's requests to the protocol of their backend. A sidecar keeps the protocol
 //! that the application chose, but a gateway's client knows nothing about the backend.
 
-use super::backend_tls::BackendTls;
-use super::endpoint::EndpointClient;
-use crate::shared::WorkerContext;
 use http::header::{CONTENT_LENGTH, HOST};
 use http::uri::Scheme;
 use http::{HeaderName, HeaderValue, Method, Request, Uri, Version};
 use http_body::Body as _;
-use proxy_core::telemetry::metrics::LocalityLoad;
-use proxy_core::util::memory::StallAccount;
 use proxy_rules::redirect::PreservedTarget;
-use proxy_rules::snapshot::{Cluster, Endpoint};
+use proxy_rules::snapshot::Cluster;
 use proxy_wire::http::{Body, ConnectionAuth, Upgrade, is_grpc};
-use std::sync::Arc;
 use xds_api::gateway::GRPC_ROUTE_HEADER;
 
 static GRPC_ROUTE: HeaderName = HeaderName::from_static(GRPC_ROUTE_HEADER);
@@ -29,29 +23,17 @@ pub(super) struct GatewayBackend {
     is_http2: bool,
     /// Whether the gateway originates TLS, to a Service or to an external host.
     is_https: bool,
-    /// The TLS to a Service's endpoint.
-    pub(super) tls: Option<BackendTls>,
 }
 
 impl GatewayBackend {
-    pub(super) fn new(
-        cluster: &Cluster,
-        endpoint: &Endpoint,
-        shared: &WorkerContext,
-        load: &Arc<LocalityLoad>,
-    ) -> Self {
-        let external = cluster.external.as_ref();
-        let settings = cluster.gateway_tls.as_ref().filter(|_| external.is_none());
-        let tls = settings.map(|settings| {
-            let carrier = EndpointClient::new(cluster, endpoint, shared, load.clone());
-            let timeout = carrier.timeout.limit;
-            let stalls = StallAccount::named(&cluster.name);
-            BackendTls::new(settings, carrier, stalls, endpoint.address, timeout, shared)
-        });
+    pub(super) fn new(cluster: &Cluster) -> Self {
+        let is_https = match &cluster.external {
+            Some(external) => external.tls.is_some(),
+            None => cluster.backend_tls.is_some(),
+        };
         Self {
             is_http2: cluster.is_http2,
-            is_https: tls.is_some() || external.is_some_and(|it| it.tls.is_some()),
-            tls,
+            is_https,
         }
     }
 

@@ -89,7 +89,7 @@ impl RequestSender<'_> {
                 timeout: per_try_timeout,
                 deadline: self.deadline,
                 may_fail_over: retries < max_retries
-                    && should_retry::<()>(policy, &Err(Failure::Silent)),
+                    && should_retry::<()>(policy, &original.parts, &Err(Failure::Silent)),
             };
             let injected = match &self.forward.faults {
                 // Boxed, so that it takes no space in the tasks of other routes.
@@ -110,7 +110,7 @@ impl RequestSender<'_> {
                 let (result, attempt) = sending.await?;
                 (result, Some(attempt))
             };
-            let mut retriable = should_retry(policy, &result);
+            let mut retriable = should_retry(policy, &original.parts, &result);
             if !retriable
                 && max_retries > 0
                 && let Some(status) = status_in_trailers(&mut result)

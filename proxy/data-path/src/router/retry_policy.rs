@@ -1,11 +1,39 @@
 //! Retry conditions. No IO.
 
+use http::request::Parts;
 use http::{Response, StatusCode};
 use proxy_rules::snapshot::{InjectedFailure, RetryOn, RetryPolicy};
-use proxy_wire::http::{Failure, grpc_status};
+use proxy_wire::http::{Failure, grpc_status, is_grpc};
 
-/// Returns whether the policy retries this response or failure.
-pub(super) fn should_retry<B>(policy: &RetryPolicy, result: &Result<Response<B>, Failure>) -> bool {
+/// Returns whether the policy retries a request after this response or failure.
+pub(super) fn should_retry<B>(
+    policy: &RetryPolicy,
+    request: &Parts,
+    result: &Result<Response<B>, Failure>,
+) -> bool {
+    meets_condition(policy, result) && may_repeat(policy, request, result)
+}
+
+/// Returns whether repeating a request is harmless, or the user has asked for it.
+fn may_repeat<B>(
+    policy: &RetryPolicy,
+    request: &Parts,
+    result: &Result<Response<B>, Failure>,
+) -> bool {
+    if !policy.idempotent_only || request.method.is_idempotent() {
+        return true;
+    }
+    let status = match result {
+        Err(failure) if failure.is_safe_to_retry() => return true,
+        // The status that the client would get.
+        Err(failure) if is_grpc(&request.headers) => Some(failure.codes().1),
+        Err(_) => None,
+        Ok(response) => grpc_status(response.headers()),
+    };
+    status.is_some_and(|status| is_retriable_grpc_status(&policy.on, status))
+}
+
+fn meets_condition<B>(policy: &RetryPolicy, result: &Result<Response<B>, Failure>) -> bool {
     match result {
         Ok(response) => is_retriable_response(policy, response),
         Err(failure) => is_retriable_failure(policy, *failure),
@@ -90,6 +118,7 @@ mod tests {
             statuses: vec![StatusCode::CONFLICT],
             max_retries: 2,
             safe_only: false,
+            idempotent_only: false,
             per_try_timeout: None,
             backoff_base: Duration::from_millis(25),
             backoff_max: Duration::from_millis(250),
@@ -132,7 +161,7 @@ mod tests {
             *set(&mut on) = true;
             let policy = policy(on);
             let retried: Vec<_> = (0..cases.len())
-                .filter(|case| should_retry(&policy, &cases[*case]))
+                .filter(|case| meets_condition(&policy, &cases[*case]))
                 .collect();
             assert_eq!(retried, expected, "{on:?}");
         };
@@ -150,6 +179,41 @@ mod tests {
     }
 
     #[test]
+    fn a_post_is_repeated_only_if_it_was_unprocessed_or_its_grpc_status_is_listed() {
+        let cases = [
+            response(503, None),
+            response(200, Some("14")),
+            Err(Failure::Connect),
+            Err(Failure::Refused),
+            Err(Failure::Reset),
+            Err(Failure::Unread),
+            Err(Failure::Silent),
+            Err(Failure::Timeout),
+        ];
+        let policy = RetryPolicy {
+            idempotent_only: true,
+            ..policy(RetryOn {
+                gateway_error: true,
+                unavailable: true,
+                ..RetryOn::default()
+            })
+        };
+        let check = |method: &str, content_type: &str, expected: &[usize]| {
+            let request = http::Request::builder().method(method);
+            let request = request.header("content-type", content_type).body(());
+            let (request, ()) = request.unwrap().into_parts();
+            let retried: Vec<_> = (0..cases.len())
+                .filter(|case| should_retry(&policy, &request, &cases[*case]))
+                .collect();
+            assert_eq!(retried, expected, "{method} {content_type}");
+        };
+        check("PUT", "text/plain", &[0, 1, 2, 3, 4, 5, 6, 7]);
+        check("POST", "text/plain", &[1, 2, 3]);
+        check("PATCH", "text/plain", &[1, 2, 3]);
+        check("POST", "application/grpc", &[1, 2, 3, 4, 5, 6]);
+    }
+
+    #[test]
     fn the_default_does_not_retry_a_request_that_may_have_crashed_its_server() {
         for (failure, expected) in [
             (Failure::Unread, true),
@@ -157,7 +221,7 @@ mod tests {
             (Failure::Reset, false),
             (Failure::Injected(InjectedFailure::Reset), false),
         ] {
-            let is_retried = should_retry::<()>(&RetryPolicy::default(), &Err(failure));
+            let is_retried = meets_condition::<()>(&RetryPolicy::default(), &Err(failure));
             assert_eq!(is_retried, expected, "{failure:?}");
         }
     }

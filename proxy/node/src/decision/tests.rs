@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::layout::ProxyRecord;
+use crate::plaintext::Closing;
 use crate::sockets::TcpState;
 use Enrolment::{Enrolled, Leaving, Outbound, Standby};
 use std::sync::LazyLock;
@@ -209,7 +210,8 @@ fn connections_are_closed_only_if_they_were_opened_past_the_rules() {
             ..enrolled()
         };
         let after = change(step, had_drifted, &sockets).apply(state.clone());
-        let closed = after.plaintext.to_close(&sockets, false).len();
+        let no_port = Closing::Inbound(Default::default());
+        let closed = after.plaintext.to_close(&sockets, &no_port).len();
         assert_eq!(
             (after.plaintext.count(), closed),
             expected,

@@ -145,8 +145,11 @@ pub struct Cluster {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub external: Option<Arc<super::ExternalCluster>>,
     /// The TLS that a gateway originates, if a `BackendTLSPolicy` targets the service.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub gateway_tls: Option<Arc<super::TlsOrigination>>,
+    #[serde(rename = "gatewayTls", skip_serializing_if = "Option::is_none")]
+    pub backend_tls: Option<Arc<super::TlsOrigination>>,
+    /// Whether a sidecar originates it too, for requests to endpoints outside the mesh.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub sidecars_originate_tls: bool,
     /// Whether the port is declared as HTTP/2 or gRPC. Only gateways use this.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_http2: bool,

@@ -202,6 +202,18 @@ pub enum AccessLogFormat {
     Json,
 }
 
+/// The workload's access log config.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct AccessLogConfig {
+    /// The format of each line.
+    #[serde(rename = "accessLog")]
+    pub format: AccessLogFormat,
+    /// The query parameters whose values are logged. `None` logs all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub logged_parameters: Option<Vec<String>>,
+}
+
 /// The denominator of the sampling rate.
 pub const MILLION: u32 = 1_000_000;
 
@@ -240,9 +252,9 @@ pub struct InboundResource {
     pub default: Arc<InboundPort>,
     /// The workload's explicit outbound listeners.
     pub upstreams: Vec<ExplicitListener>,
-    /// The access log format. `None` disables the log.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub access_log: Option<AccessLogFormat>,
+    /// The access log config. `None` disables the log.
+    #[serde(flatten)]
+    pub access_log: Option<Arc<AccessLogConfig>>,
     /// The tracing config. `None` disables tracing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tracing: Option<Arc<TracingConfig>>,
@@ -255,9 +267,15 @@ pub struct InboundResource {
     /// The domain of the identities in `l5d-client-id`. With `None`, that header is not set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub linkerd_identity_domain: Option<Arc<str>>,
+    /// Whether undeclared ports look for request lines without a version.
+    #[serde(skip)]
+    pub rejects_versionless_requests: bool,
     /// The ports on which mesh TLS arrives.
     #[serde(skip_serializing_if = "MeshListening::is_default")]
     pub listening: MeshListening,
+    /// Whether only mTLS clients reach an application that listens only on loopback.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub loopback_requires_mtls: bool,
 }
 
 /// The ports on which a workload accepts mesh TLS. By default, that is the mesh port alone.

@@ -9,7 +9,8 @@ use std::time::Duration;
 fn a_cluster_shows_its_hash_key_and_outlier_detection() {
     let cluster = json!(Cluster {
         external: None,
-        gateway_tls: None,
+        backend_tls: None,
+        sidecars_originate_tls: false,
         is_http2: false,
         slow_start: None,
         affinity_timeout: None,

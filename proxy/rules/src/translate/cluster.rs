@@ -51,8 +51,8 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Cluster, Validat
     };
     let external = destination.external.as_ref().map(super::egress::cluster);
     let external = external.transpose().within("external")?;
-    let gateway_tls = destination.gateway_tls.as_ref();
-    let gateway_tls = gateway_tls.map(|tls| Arc::new(super::egress::tls_origination(tls)));
+    let backend_tls = destination.gateway_tls.as_ref();
+    let backend_tls = backend_tls.map(|tls| Arc::new(super::egress::tls_origination(tls)));
     Ok(Cluster {
         name: Arc::clone(name),
         balancing: balancing(&destination)?,
@@ -69,7 +69,8 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Cluster, Validat
         outlier: outlier.within("outlier_detection")?,
         limits,
         external,
-        gateway_tls,
+        backend_tls,
+        sidecars_originate_tls: destination.sidecars_originate_tls,
         is_http2: destination.is_http2,
     })
 }

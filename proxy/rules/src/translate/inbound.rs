@@ -8,8 +8,9 @@ use super::strict::{
 use super::{jwt, unsupported};
 use crate::snapshot::MILLION;
 use crate::snapshot::{
-    AccessLogFormat, CertificateRule, ExplicitListener, HeaderRule, InboundPort, InboundResource,
-    MeshListening, MtlsMode, Pattern, Protocol, Rule, RuleAction, RuleConditions, TracingConfig,
+    AccessLogConfig, AccessLogFormat, CertificateRule, ExplicitListener, HeaderRule, InboundPort,
+    InboundResource, MeshListening, MtlsMode, Pattern, Protocol, Rule, RuleAction, RuleConditions,
+    TracingConfig,
 };
 use bytes::Bytes;
 use ipnet::IpNet;
@@ -66,11 +67,20 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<InboundResource,
         ports,
         default: Arc::new(default),
         upstreams: upstreams.collect::<Result<_, _>>()?,
-        access_log: access_log(inbound.access_log)?,
+        access_log: access_log(inbound.access_log)?.map(|format| {
+            Arc::new(AccessLogConfig {
+                format,
+                logged_parameters: inbound
+                    .hides_query_values
+                    .then(|| inbound.logged_parameters.clone()),
+            })
+        }),
         tracing: tracing.within("tracing")?.map(Arc::new),
         rate_limits: super::rate_limit::policies(&inbound.rate_limits)?,
         egress: egress.within("egress")?,
         linkerd_identity_domain: (!linkerd_domain.is_empty()).then(|| linkerd_domain.into()),
+        rejects_versionless_requests: inbound.rejects_versionless_requests,
+        loopback_requires_mtls: inbound.loopback_requires_mtls,
         listening: MeshListening {
             on_application_ports: inbound.accepts_on_application_ports,
             closed_on_mesh_port: closed.within("closed_on_mesh_port")?,

@@ -14,7 +14,7 @@ use proxy_core::util::net::{SockDiag, SocketOwner, is_trusted_uid};
 use proxy_core::util::supervise::Tasks;
 use std::convert::Infallible;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -100,11 +100,32 @@ async fn serve(
     }
 }
 
-/// Returns a caller's scope. Opens a new kernel query each time, because callers are rare.
+/// Returns the scope of a caller of the listener at `address`.
 fn caller_scope(caller: SocketAddr, address: SocketAddr, scope: AdminScope) -> AdminScope {
-    if scope != AdminScope::Host {
-        return scope;
+    match scope {
+        AdminScope::Host => user_scope(caller, address),
+        // An operator who names one address has chosen the network of the scrapers.
+        AdminScope::Edge if is_private(caller.ip()) || !address.ip().is_unspecified() => {
+            AdminScope::Public
+        }
+        _ => scope,
     }
+}
+
+/// Returns whether the Internet has no route to an address.
+fn is_private(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        IpAddr::V4(ip) => {
+            // 100.64.0.0/10 (RFC 6598), which VPNs and pod networks use.
+            let is_shared = matches!(ip.octets(), [100, 64..128, _, _]);
+            ip.is_loopback() || ip.is_private() || ip.is_link_local() || is_shared
+        }
+        IpAddr::V6(ip) => ip.is_loopback() || ip.is_unique_local() || ip.is_unicast_link_local(),
+    }
+}
+
+/// Returns a local user's scope. Opens a new kernel query each time, because callers are rare.
+fn user_scope(caller: SocketAddr, address: SocketAddr) -> AdminScope {
     let own_uid = rustix::process::geteuid().as_raw();
     match SockDiag::new().and_then(|owners| owners.owner(caller, address)) {
         Ok(SocketOwner::User(uid, _)) if is_trusted_uid(uid, own_uid) => AdminScope::Loopback,
@@ -164,6 +185,25 @@ mod tests {
     use super::*;
     use proxy_core::testing::chown_socket;
     use std::net::{TcpListener, TcpStream};
+
+    #[test]
+    fn only_private_addresses_scrape_a_gateway_on_all_addresses() {
+        for (caller, listener, expected) in [
+            ("127.0.0.1", "0.0.0.0", AdminScope::Public),
+            ("10.1.2.3", "0.0.0.0", AdminScope::Public),
+            ("100.100.2.3", "0.0.0.0", AdminScope::Public),
+            ("fd00::7", "::", AdminScope::Public),
+            ("::ffff:192.168.0.7", "::", AdminScope::Public),
+            ("203.0.113.7", "0.0.0.0", AdminScope::Edge),
+            ("100.128.0.1", "0.0.0.0", AdminScope::Edge),
+            ("2001:db8::7", "::", AdminScope::Edge),
+            ("2001:db8::7", "2001:db8::1", AdminScope::Public),
+        ] {
+            let at = |ip: &str| SocketAddr::new(ip.parse().unwrap(), 4791);
+            let scope = caller_scope(at(caller), at(listener), AdminScope::Edge);
+            assert_eq!(scope, expected, "{caller} at {listener}");
+        }
+    }
 
     #[test]
     fn other_users_on_a_host_are_read_only() {

@@ -3,6 +3,7 @@
 use super::certificates::certificates;
 use super::destination;
 use super::envoy::EnvoyScraper;
+use super::envoy_config::EnvoyConfigReader;
 use crate::xds::XdsHandle;
 use ::http::request::Parts;
 use ::http::{Method, Response, header};
@@ -17,6 +18,8 @@ use proxy_core::util::supervise::Readiness;
 use proxy_rules::snapshot::DestinationResolver;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
+use xds_api::allow_list::hide_request_values;
+use xds_api::envoy_admin::CONFIG_DUMP;
 use xds_api::runtime::exposition::negotiate;
 
 /// The set of pages that a client may use.
@@ -24,10 +27,15 @@ use xds_api::runtime::exposition::negotiate;
 pub(crate) enum AdminScope {
     /// All pages.
     Loopback,
+    /// All pages except those that stop the proxy, which the kubelet or the node daemon does.
+    Pod,
     /// All pages, read-only. Changes require root or the process's own user.
     Host,
     /// `/ready`, `/registered`, `/live`, `/metrics` and `/probe/…`.
     Public,
+    /// The pages of `Public` without `/metrics`, which names routes and backends. A client with a
+    /// private address gets `Public` instead.
+    Edge,
 }
 
 /// The state that the admin pages show and change.
@@ -42,6 +50,8 @@ pub(crate) struct Admin {
     pub metrics: Metrics,
     /// The Envoy that supplies the traffic metrics instead of this process.
     pub envoy: Option<EnvoyScraper>,
+    /// The configuration of that Envoy.
+    pub envoy_config: Option<EnvoyConfigReader>,
     /// A handle to the log level.
     pub log: LogLevel,
     /// The workloads that the proxy serves.
@@ -144,10 +154,16 @@ impl Admin {
             ("/ready", true) => return readiness_page(&self.readiness),
             ("/registered", true) => return readiness_page(&self.registration),
             ("/live", true) => return text(200, "live\n"),
+            ("/metrics", true) if scope == AdminScope::Edge => {
+                return text(
+                    403,
+                    "a gateway serves its metrics only to private addresses\n",
+                );
+            }
             ("/metrics", true) => return self.metrics(head).await,
             _ => {}
         }
-        if scope == AdminScope::Public {
+        if matches!(scope, AdminScope::Public | AdminScope::Edge) {
             return text(
                 404,
                 "not found; available paths: /ready, /registered, /live, /metrics and the configured probes\n",
@@ -158,6 +174,18 @@ impl Admin {
                 403,
                 "only root and the user of this process may make changes; identifying the caller requires the kernel modules inet_diag and tcp_diag\n",
             );
+        }
+        if scope == AdminScope::Pod && matches!(path, "/drain" | "/withdraw") {
+            return text(
+                403,
+                "only a non-native sidecar accepts this request; this proxy stops with its pod\n",
+            );
+        }
+        if let (CONFIG_DUMP, true, Some(envoy)) = (path, get, &self.envoy_config) {
+            return match envoy.read(&head.uri).await {
+                Ok(config) => json_page(&config),
+                Err(error) => text(502, format!("cannot read Envoy's config: {error:#}\n")),
+            };
         }
         match (path, &head.method) {
             ("/config", _) if get => json_page(&self.workloads.show(AdminWorkload::config_dump)),
@@ -237,7 +265,9 @@ impl Admin {
 
 impl AdminWorkload {
     fn config_dump(&self) -> Value {
-        json!(self.xds.current())
+        let mut config = json!(self.xds.current());
+        hide_request_values(&mut config);
+        config
     }
 
     fn status(&self) -> Value {

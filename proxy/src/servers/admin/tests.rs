@@ -49,6 +49,7 @@ async fn admin(world: &Fixture) -> (Admin, crate::xds::tests::ProxyRun) {
         registration: Readiness::default(),
         metrics: Metrics::new(),
         envoy: None,
+        envoy_config: None,
         log: LOG.clone(),
         workloads: AdminWorkloads::Single(AdminWorkload {
             identity,
@@ -110,6 +111,31 @@ async fn read_only_scope_rejects_changes() {
             .await
             .0;
         assert_eq!(status_code, expected, "{method} {path}");
+    }
+}
+
+#[tokio::test]
+async fn an_application_cannot_stop_a_native_sidecar() {
+    let world = Fixture::new().await;
+    let (admin, _proxy) = admin(&world).await;
+    let table = [
+        ("POST", "/drain", 403),
+        ("POST", "/withdraw", 403),
+        ("GET", "/config", 200),
+    ];
+    for (method, path, expected) in table {
+        let (status, _) = send_request(&admin, AdminScope::Pod, method, path, "").await;
+        assert_eq!(status, expected, "{method} {path}");
+    }
+}
+
+#[tokio::test]
+async fn the_internet_sees_only_the_health_of_a_gateway() {
+    let world = Fixture::new().await;
+    let (admin, _proxy) = admin(&world).await;
+    for (path, expected) in [("/ready", 200), ("/metrics", 403), ("/config", 404)] {
+        let (status, _) = send_request(&admin, AdminScope::Edge, "GET", path, "").await;
+        assert_eq!(status, expected, "{path}");
     }
 }
 

@@ -10,7 +10,6 @@ use http::HeaderMap;
 use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
 use proxy_core::config::HttpLimits;
 use std::collections::VecDeque;
-use std::time::Duration;
 
 /// The longest line that announces a chunk, with its extensions. Node.js has the same limit.
 const MAX_SIZE_LINE: usize = 16 * 1024;
@@ -19,7 +18,7 @@ const TRAILER_LIMITS: HttpLimits = HttpLimits {
     max_header_bytes: 32 * 1024,
     max_headers: 256,
     max_concurrent_streams: 0,
-    unreachable_timeout: Duration::ZERO,
+    unreachable_timeout: None,
 };
 
 /// A part of a body.

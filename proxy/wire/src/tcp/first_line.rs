@@ -2,6 +2,7 @@
 //! forwarding has begun and turn out to be a request line. An HTTP server would then trust that
 //! request's claims about its caller.
 
+use super::versionless::{VersionlessRequests, VersionlessState};
 use crate::h1_syntax::is_token;
 use std::io;
 
@@ -18,6 +19,7 @@ pub struct HiddenRequest;
 pub struct FirstLine {
     line: LineState,
     third: ThirdWordState,
+    versionless: VersionlessState,
 }
 
 /// The parser of most servers: a request line starts with a method and ends with a version.
@@ -59,12 +61,22 @@ impl FirstLine {
     pub const EMPTY: Self = Self {
         line: LineState::Empty,
         third: ThirdWordState::AfterWord(0),
+        versionless: VersionlessState::Other,
     };
     /// The final state, in which nothing is checked.
     pub const DONE: Self = Self {
         line: LineState::Done,
         third: ThirdWordState::Other,
+        versionless: VersionlessState::Other,
     };
+
+    /// Returns an initial state that also fails for requests without a version.
+    pub fn rejecting(requests: VersionlessRequests) -> Self {
+        Self {
+            versionless: VersionlessState::Empty(requests),
+            ..Self::EMPTY
+        }
+    }
 
     /// Scans the client's next bytes. Fails if they complete a request line, in which case they
     /// must not be forwarded.
@@ -73,7 +85,9 @@ impl FirstLine {
             if *self == Self::DONE {
                 break;
             }
-            if *byte == b'\n' && (self.line.is_request() || self.third.is_version()) {
+            self.versionless = self.versionless.advance(*byte, is_blank(*byte));
+            let has_version = self.line.is_request() || self.third.is_version();
+            if (*byte == b'\n' && has_version) || self.versionless == VersionlessState::Request {
                 return Err(io::Error::other(HiddenRequest));
             }
             self.line = self.line.advance(*byte);
@@ -156,14 +170,22 @@ mod tests {
 
     /// Checks the input both whole and byte by byte.
     fn check(bytes: &[u8], passes: bool) {
-        let mut line = FirstLine::EMPTY;
+        check_from(
+            FirstLine::rejecting(VersionlessRequests::WithIdentity),
+            bytes,
+            passes,
+        );
+    }
+
+    fn check_from(start: FirstLine, bytes: &[u8], passes: bool) {
+        let mut line = start;
         assert_eq!(
             line.check(bytes).is_ok(),
             passes,
             "{}",
             bytes.escape_ascii()
         );
-        let mut line = FirstLine::EMPTY;
+        let mut line = start;
         let bytewise = bytes.chunks(1).all(|byte| line.check(byte).is_ok());
         assert_eq!(bytewise, passes, "{}", bytes.escape_ascii());
     }
@@ -183,6 +205,57 @@ mod tests {
             b"G<T / HTTP/1.1\r\n",
         ] {
             check(bytes, false);
+        }
+    }
+
+    #[test]
+    fn a_request_without_a_version_cannot_claim_an_identity() {
+        for line in [
+            "GET /a",
+            "\r\n GET\ta ",
+            "POST http://a/pay",
+            "OPTIONS *",
+            "M-SEARCH /a",
+            "POST /pay RTSP/1.0",
+            "SOURCE /a ICE/1.0",
+        ] {
+            for (fields, passes) in [
+                ("x-forwarded-client-cert:", false),
+                (
+                    "host: a\r\n folded\nFrom a\r\nX_Forwarded.Client_Cert:",
+                    false,
+                ),
+                ("host: a\rL5d-Client-Id:", false),
+                ("host: a\r\nx-forwarded-client: a\r\n\r\n", true),
+                ("host: a\r\n\r\nl5d-client-id:", true),
+                ("PING\r\nl5d-client-id:", true),
+            ] {
+                let bytes = format!("{line}\r\n{fields}").into_bytes();
+                check(&bytes, passes);
+                check_from(FirstLine::EMPTY, &bytes, true);
+            }
+        }
+    }
+
+    #[test]
+    fn other_requests_without_a_version_are_blocked_only_on_request() {
+        let all = FirstLine::rejecting(VersionlessRequests::All);
+        for bytes in [
+            &b"GET /key\r\n"[..],
+            b"GET /key\r\nSET user:1 a\r\nPING\r\n",
+            b"GET http://a/",
+            b"POST /a RTSP/1.0\r\n",
+        ] {
+            check(bytes, true);
+            check_from(all, bytes, false);
+        }
+        for bytes in [
+            &b"PROXY TCP4 192.0.2.1 192.0.2.2 5 80\r\n"[..],
+            b"CONNECT\r\nhost:a\r\n",
+            b"*1\r\n$4\r\nPING\r\n",
+            b"SSH-2.0-OpenSSH a\r\n",
+        ] {
+            check_from(all, bytes, true);
         }
     }
 

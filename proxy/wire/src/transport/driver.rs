@@ -3,7 +3,7 @@
 use super::batch::{BatchFlusher, BatchedIo};
 use super::connection::{Connection, ServerKind};
 use super::flow_control::WindowTuner;
-use super::liveness::{Liveness, LivenessAction, Silence, TICK};
+use super::liveness::{Liveness, LivenessAction, TICK};
 use bytes::Bytes;
 use h2::{Ping, PingPong};
 use proxy_core::config::HttpLimits;
@@ -102,13 +102,8 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Driver<I> {
             None => {}
         }
         let peer = connection.peer.get();
-        let diagnose = || match peer {
-            Some(peer) if self.liveness.is_overdue() && peer.path.is_unreachable() => {
-                Silence::Unreachable
-            }
-            _ => Silence::Unresponsive,
-        };
-        let silence = self.liveness.is_silent().then(diagnose);
+        let is_unacknowledged = || peer.is_some_and(|peer| peer.path.is_unreachable());
+        let silence = self.liveness.silence(is_unacknowledged);
         connection.set_silence(silence);
         let is_lost = self.liveness.is_abandoned(silence?) && peer?.listing.is_withdrawn();
         is_lost.then_some("the endpoint is silent and withdrawn")

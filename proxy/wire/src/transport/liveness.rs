@@ -1,9 +1,9 @@
 //! Liveness probing for HTTP/2 connections, as a pure state machine.
 //!
 //! An unresponsive server alone never closes a connection, because TCP would survive a network
-//! pause. New streams go elsewhere, and requests to an unreachable host fail. The connection closes
-//! if its endpoint is also withdrawn, or if a client's keepalive ping would have timed out without
-//! the mesh.
+//! pause. New streams go elsewhere, and so do the requests that can be retried. The connection
+//! closes if its endpoint is also withdrawn, or if a client's keepalive ping would have timed out
+//! without the mesh.
 
 use std::time::Duration;
 
@@ -50,7 +50,9 @@ pub(super) enum LivenessAction {
 pub(crate) enum Silence {
     /// The server or the network may only be slow.
     Unresponsive,
-    /// The host of a sidecar acknowledges no packets, and `http.unreachableTimeout` has passed.
+    /// The host of a sidecar acknowledges no packets. The network may only have paused.
+    Unacknowledged,
+    /// That has lasted for `http.unreachableTimeout`, which the user has set. Requests fail.
     Unreachable,
 }
 
@@ -60,11 +62,11 @@ pub(super) struct Liveness {
     quiet: u32,
     probed: Option<u32>,
     pinged: Option<u32>,
-    unreachable_timeout: Duration,
+    unreachable_timeout: Option<Duration>,
 }
 
 impl Liveness {
-    pub(super) fn new(unreachable_timeout: Duration) -> Self {
+    pub(super) fn new(unreachable_timeout: Option<Duration>) -> Self {
         Self {
             unreachable_timeout,
             ..Self::default()
@@ -107,23 +109,39 @@ impl Liveness {
         None
     }
 
+    /// Returns why the server is silent, if it is. `is_unacknowledged` asks the kernel whether the
+    /// host of a sidecar has stopped acknowledging packets.
+    pub(super) fn silence(&self, is_unacknowledged: impl FnOnce() -> bool) -> Option<Silence> {
+        if !self.is_silent() {
+            return None;
+        }
+        if !(self.is_overdue() && is_unacknowledged()) {
+            return Some(Silence::Unresponsive);
+        }
+        Some(match self.unreachable_timeout {
+            Some(_) => Silence::Unreachable,
+            None => Silence::Unacknowledged,
+        })
+    }
+
     /// Returns whether the connection should take no new streams.
-    pub(super) fn is_silent(&self) -> bool {
+    fn is_silent(&self) -> bool {
         self.probed >= Some(SILENT_AFTER)
     }
 
-    /// Returns whether requests have waited long enough for a host that is unreachable.
-    pub(super) fn is_overdue(&self) -> bool {
+    /// Returns whether the silence has outlasted `http.unreachableTimeout`, if that is set.
+    fn is_overdue(&self) -> bool {
+        let timeout = self.unreachable_timeout.unwrap_or_default();
         // A quiet tick precedes the probe.
         self.probed
-            .is_some_and(|ticks| TICK + TICK * ticks >= self.unreachable_timeout)
+            .is_some_and(|ticks| TICK + TICK * ticks >= timeout)
     }
 
     /// Returns whether the connection should close if its endpoint is withdrawn.
     pub(super) fn is_abandoned(&self, silence: Silence) -> bool {
         // A network pause also withdraws an endpoint, which must not shorten the configured wait.
         let has_timed_out = self.probed >= Some(WITHDRAWN_TIMEOUT) && self.is_overdue();
-        silence == Silence::Unreachable || has_timed_out
+        silence != Silence::Unresponsive || has_timed_out
     }
 }
 
@@ -185,7 +203,7 @@ mod tests {
     #[test]
     fn the_unreachable_timeout_delays_failures_but_not_the_move_of_new_streams() {
         let check = |seconds, condition: fn(&Liveness) -> bool, expected| {
-            let mut liveness = Liveness::new(Duration::from_secs(seconds));
+            let mut liveness = Liveness::new(Some(Duration::from_secs(seconds)));
             let first = (0..100).find(|tick| {
                 let activity = Activity {
                     received: *tick == 0,
@@ -201,6 +219,21 @@ mod tests {
         check(60, Liveness::is_overdue, 60);
         check(60, Liveness::is_silent, 5);
         check(60, |state| state.is_abandoned(Silence::Unresponsive), 60);
+    }
+
+    #[test]
+    fn only_a_configured_timeout_fails_requests_to_a_listed_endpoint() {
+        let check = |timeout, expected| {
+            let mut liveness = Liveness::new(timeout);
+            for _ in 0..3600 {
+                liveness.tick(Activity::default(), true);
+            }
+            assert_eq!(liveness.silence(|| false), Some(Silence::Unresponsive));
+            assert_eq!(liveness.silence(|| true), Some(expected));
+            assert!(liveness.is_abandoned(expected));
+        };
+        check(None, Silence::Unacknowledged);
+        check(Some(Duration::from_secs(5)), Silence::Unreachable);
     }
 
     #[test]

@@ -29,6 +29,8 @@ const DESK: &str = "desk";
 const FORBIDDEN: u16 = 9090;
 const HOST_PORT: u16 = 8126;
 const TIMEOUT: Duration = Duration::from_secs(90);
+/// Longer than it takes a proxy to stop using a silent connection.
+const PAUSE: Duration = Duration::from_secs(8);
 
 #[test]
 fn network_policies_hold_through_a_drain_and_a_power_cut() -> anyhow::Result<()> {
@@ -325,6 +327,9 @@ async fn check_power_cut(cluster: &mut Kubernetes) -> anyhow::Result<()> {
     ensure!(get_from_web(cluster, dead).await?.contains(" 200 "));
 
     cluster.power_off(NodeId(3)).await?;
+    // A request that has no other endpoint may wait on an open connection, as it would directly.
+    let first = tokio::time::timeout(PAUSE, get_from_web(cluster, dead));
+    drop(first.await);
     let response = tokio::time::timeout(TIMEOUT / 3, get_from_web(cluster, dead)).await??;
     ensure!(
         response.contains(" 503 ") || response.contains(" 502 "),

@@ -5,7 +5,7 @@ use maille_tests::check::Checker;
 use maille_tests::kubernetes::Kubernetes;
 use serde_json::{Value, json};
 
-use super::{apply, deny_ingress, kubectl, namespace, pod};
+use super::{apply, deny_egress, kubectl, namespace, pod};
 
 const INJECT: &str = "maille.dev/inject=enabled";
 const POD: (&str, &str) = ("v1", "Pod");
@@ -202,8 +202,8 @@ async fn broken_sidecars(cluster: &Kubernetes, check: &Checker) -> anyhow::Resul
     kubectl(cluster, &format!("-n shop annotate pod broken {image}-")).await?;
     check.warns("sidecars-current", &["shop/broken: "]).await?;
 
-    deny_ingress(cluster, "shop").await?;
-    let words = ["shop/api (ingress to 4743, by deny)"];
+    deny_egress(cluster, "shop").await?;
+    let words = ["shop/api (the NetworkPolicy deny would block the proxy"];
     check.fails("mesh-port-open", &words).await.map(drop)
 }
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 
-use super::{apply, deny_ingress, kubectl, namespace, pod};
+use super::{apply, deny_egress, kubectl, namespace, pod};
 
 #[test]
 fn problems_of_a_cluster_are_reported() -> anyhow::Result<()> {
@@ -62,7 +62,7 @@ async fn restrictive_namespaces(cluster: &Kubernetes, pre: &Checker) -> anyhow::
     ensure!(typo.as_ref().is_err_and(is_suggested), "{typo:?}");
 
     apply(cluster, ("v1", "Pod"), "guarded/app", pod(json!({}))).await?;
-    deny_ingress(cluster, "guarded").await?;
+    deny_egress(cluster, "guarded").await?;
     pre.warns("network-policies", &["guarded/deny"]).await?;
     open.passes("network-policies").await.map(drop)
 }

@@ -52,7 +52,8 @@ mod full_tier {
                 .await?;
             wait_for_rollout(cluster).await?;
             let check = Checker::for_kubernetes(cluster);
-            check.warns("backup-recent", &["no backup", "26h"]).await?;
+            let report = check.passes("backup-recent").await?;
+            report.expect("backup-recent", "ok", &["no backup"])?;
 
             cluster.create_volumes(SYSTEM, &["maille-backups"]).await?;
             let claim = json!({
@@ -63,6 +64,7 @@ mod full_tier {
             cluster.apply(&claim.to_string()).await?;
             next_backup(cluster, None).await?;
             let report = check.passes("backup-recent").await?;
+            report.expect("backup-recent", "ok", &["the last backup is"])?;
             ensure!(report.passed, "{report:?}");
             cluster.maille(&["ca", "rotate-secrets"]).await?;
             // Retention keeps the backup under the old key.

@@ -258,6 +258,7 @@ async fn get_shows_registered_workloads_and_default_settings() {
     };
     let defaults = effective().await;
     assert_eq!(defaults["mtls"]["mode"], "Permissive");
+    assert_eq!(defaults["mtls"]["port"], "Application");
     assert_eq!(defaults["defaultAuthorization"], "Allow");
     assert_eq!(defaults["defaults"]["connectTimeout"], "1s");
     assert_eq!(defaults["dns"]["ttl"], "5s");

@@ -1,12 +1,14 @@
-//! Envoy and its agent, when one of them exits or fails to start.
+//! Envoy and its agent, when one of them exits or fails to start, and what local users can do
+//! with them.
 
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use maille_tests::cluster::Cluster;
-use maille_tests::mesh::{Mesh, NAMESPACE, send_line};
+use maille_tests::mesh::{Mesh, NAMESPACE, await_ok, route, send_line};
 use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use maille_tests::{ports, wait};
+use serde_json::json;
 
 /// Time for an agent to deregister its workload and exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,6 +42,47 @@ async fn envoy_keeps_serving_while_its_agent_restarts() -> anyhow::Result<()> {
     let removed = "listener_manager.listener_removed";
     ensure!(!stats.contains(removed), "{stats}");
     check_serving("with its new agent").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_local_user_cannot_stop_envoy() -> anyhow::Result<()> {
+    let mut mesh =
+        Mesh::start_with_kinds([SidecarKind::Envoy, SidecarKind::Native], "http", &["one"]).await?;
+    let listen = mesh.add_service("one", "one").await?;
+    for (line, expected) in [
+        ("POST /quitquitquit", 403),
+        ("POST /drain_listeners", 403),
+        ("POST /stats/../quitquitquit", 403),
+        ("POST /runtime_modify?a=b", 403),
+        ("POST /logging?http=debug", 403),
+        ("GET /ready", 200),
+        ("GET /stats/prometheus", 200),
+    ] {
+        let response = send_line(mesh.caller.envoy_admin, line).await?;
+        ensure!(response.status == expected, "{line}: {response:?}");
+    }
+    await_ok(listen).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_config_dump_shows_the_value_of_a_header() -> anyhow::Result<()> {
+    for kind in [SidecarKind::Native, SidecarKind::Envoy] {
+        let mut mesh =
+            Mesh::start_with_kinds([kind, SidecarKind::Native], "http", &["one"]).await?;
+        await_ok(mesh.add_service("one", "one").await?).await?;
+        let set = json!({"set": [{"name": "x-api-key", "value": "swordfish"}]});
+        let filter = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": set});
+        let rule = json!({"filters": [filter], "backendRefs": [{"name": "one", "port": 80}]});
+        mesh.apply(&route("one", &json!([rule]))).await?;
+        let response = match kind {
+            SidecarKind::Envoy => send_line(mesh.caller.envoy_admin, "GET /config_dump").await?,
+            _ => send_line(mesh.caller.admin, "GET /config").await?,
+        };
+        let dump = response.body;
+        ensure!(dump.contains("x-api-key"), "{dump}");
+        ensure!(!dump.contains("swordfish"), "{dump}");
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -58,14 +58,15 @@ async fn last_backup(cluster: &Cluster) -> anyhow::Result<u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_complete_backups_count_and_their_time_survives_restarts() -> anyhow::Result<()> {
-    let mut cluster = Cluster::bootstrap_with(3, |it| it["backupMaxAge"] = json!("26h")).await?;
+    let mut cluster = Cluster::bootstrap(3).await?;
     let (check, directory) = (Checker::for_hosts(&cluster), tempfile::tempdir()?);
     let path = directory.path().to_string_lossy();
     let unwritten = cluster
         .cli(&["snapshot", "save", &format!("{path}/a/b")])
         .await?;
     ensure!(unwritten.stderr.contains("cannot write"), "{unwritten:?}");
-    check.warns("backup-recent", &["no backup", "26h"]).await?;
+    let report = check.passes("backup-recent").await?;
+    report.expect("backup-recent", "ok", &["no backup"])?;
     let limit = cluster.controllers[0]
         .gauge("backup_max_age_seconds")
         .await?;
@@ -76,7 +77,8 @@ async fn only_complete_backups_count_and_their_time_survives_restarts() -> anyho
         .cli(&["snapshot", "inspect", &file.to_string_lossy()])
         .await?;
     ensure!(inspected.code == Some(0), "{inspected:?}");
-    check.passes("backup-recent").await?;
+    let report = check.passes("backup-recent").await?;
+    report.expect("backup-recent", "ok", &["the last backup is"])?;
     let time = last_backup(&cluster).await?;
 
     cluster.kill(1).await?;
@@ -105,12 +107,13 @@ async fn only_complete_backups_count_and_their_time_survives_restarts() -> anyho
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manual_snapshot_counts_until_it_is_too_old() -> anyhow::Result<()> {
     let cluster = Cluster::bootstrap_with(1, |it| it["backupMaxAge"] = json!("1s")).await?;
+    let check = Checker::for_hosts(&cluster);
+    check.warns("backup-recent", &["no backup"]).await?;
     let file = cluster.path().join("manual");
     cluster
         .cli(&["snapshot", "save", &file.to_string_lossy()])
         .await?;
     last_backup(&cluster).await?;
-    let check = Checker::for_hosts(&cluster);
     check
         .warns("backup-recent", &["the last backup is"])
         .await?;

@@ -41,9 +41,9 @@ const VERSION_PREFIX: &str = "mark-";
 
 /// Returns a route for the Service `told` that contains a version marker.
 pub(crate) fn versioned_route(number: u64) -> String {
-    let header = json!({"name": "x-mark", "value": format!("{VERSION_PREFIX}{number:09}")});
+    let path = json!({"type": "Exact", "value": format!("/versions/{VERSION_PREFIX}{number:09}")});
     let backends = json!([{"name": "told", "port": 80}]);
-    let rule = json!({"matches": [{"headers": [header]}], "backendRefs": backends});
+    let rule = json!({"matches": [{"path": path}], "backendRefs": backends});
     route("told", &json!([rule, {"backendRefs": backends}]))
 }
 

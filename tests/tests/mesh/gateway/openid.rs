@@ -91,7 +91,7 @@ async fn tokens_work_through_a_sidecar_a_gateway_and_envoy() -> anyhow::Result<(
             "maille-system",
             "MeshSettings",
             "default",
-            &json!({"jwt": jwt}),
+            &json!({"mtls": {"mode": "Strict"}, "jwt": jwt}),
         ),
         http_route("web", &rules("one")),
         http_route("other", &[named_rule("other", "/other", "two")]),

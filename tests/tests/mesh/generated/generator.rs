@@ -75,6 +75,14 @@ impl fmt::Display for Case {
     }
 }
 
+/// The policies that have the field `routedBackends`.
+const SERVER_KINDS: [&str; 4] = [
+    "AuthorizationPolicy",
+    "JWTPolicy",
+    "ExternalAuthPolicy",
+    "RateLimitPolicy",
+];
+
 struct Generator {
     random: StdRng,
     objects: Vec<Value>,
@@ -249,8 +257,12 @@ impl Generator {
         };
         spec.as_object_mut().unwrap().extend(fields);
         let is_extensible = spec["action"] == "Deny" || kind == "RateLimitPolicy";
-        if is_extensible && spec["targetRef"]["kind"] == "Service" && self.chance(40) {
-            spec["routedBackends"] = json!("Enforce");
+        let has_service = spec["targetRef"]["kind"] == "Service";
+        let is_extended = is_extensible && has_service && self.chance(40);
+        // The model extends neither selectors, nor policies that compete with a backend's own.
+        let has_workloads = has_service || spec["selector"].is_object();
+        if has_workloads && !is_extended && SERVER_KINDS.contains(&kind) {
+            spec["routedBackends"] = json!("Exempt");
         }
         self.add(
             "shop",
@@ -319,6 +331,7 @@ impl Generator {
         for (name, mut spec) in [("default", json!({})), ("own", self.selection("web"))] {
             if self.chance(15) {
                 spec["fallback"] = json!(true);
+                spec["routedBackends"] = json!("Exempt");
                 spec["rules"] = self.several(2, |it, _| it.authorization_rule());
                 self.add("shop", "AuthorizationPolicy", name, &spec);
             }
@@ -384,7 +397,8 @@ impl Generator {
                 json!({"exempt": exempt, "claimHeaders": [{"claim": "role", "header": "x-role"}]})
             }
             "ExternalAuthPolicy" => {
-                json!({"exempt": exempt, "backendRef": {"name": AUTHORIZER, "port": 80}})
+                let backend = json!({"name": AUTHORIZER, "port": 80});
+                json!({"exempt": exempt, "backendRef": backend, "http": {"path": ""}})
             }
             "RateLimitPolicy" => json!({
                 "audit": self.chance(8),

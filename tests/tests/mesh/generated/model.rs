@@ -278,7 +278,9 @@ impl<'a> Model<'a> {
     fn call_service(&mut self, service: &'a str, is_import: bool, mut request: Request<'a>) {
         let mut tls = self.specs("BackendTLSPolicy");
         let is_at_gateway = request.call.client == Client::Outside;
-        request.is_opaque |= (is_at_gateway && request.is_routed && !is_import)
+        // Sidecars originate TLS only to endpoints without a sidecar.
+        let originates = is_at_gateway || service == "plain";
+        request.is_opaque |= (originates && request.is_routed && !is_import)
             && tls.any(|it| it["targetRefs"][0]["name"] == service);
         let fails_over = self.fails_over(service);
         if is_import || (service == "empty" && fails_over) {
@@ -293,8 +295,9 @@ impl<'a> Model<'a> {
             "empty" => self.end(Ending::Closed),
             "plain" => {
                 let policies = self.attached("TrafficPolicy", &service.into(), &Value::Null);
-                self.expected.has_affinity =
-                    !policies.is_empty() && request.is_routed && !request.is_opaque;
+                self.expected.has_affinity = !policies.is_empty()
+                    && request.is_routed
+                    && !(is_at_gateway && request.is_opaque);
                 self.deliver(service, &request);
             }
             _ => {

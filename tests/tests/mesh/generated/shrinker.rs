@@ -8,9 +8,8 @@ use super::world::World;
 
 /// The fields that are valid to omit, and that the model then reads as the proxies do.
 #[rustfmt::skip]
-const OPTIONAL: [&str; 10] = [
+const OPTIONAL: [&str; 9] = [
     "matches", "headers", "queryParams", "hostnames", "filters", "exempt", "from", "to", "port",
-    "routedBackends",
 ];
 
 pub(super) async fn shrink(

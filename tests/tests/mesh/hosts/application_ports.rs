@@ -74,6 +74,29 @@ fn a_policy_requires_mtls_on_one_port_of_envoy() {
 }
 
 #[test]
+fn a_new_mesh_neither_needs_nor_opens_the_mesh_port() {
+    run_in_netns(async {
+        let testbed = Testbed::start([Native, Native]).await?;
+        let peer = identity::obtain(&testbed.cluster, NAMESPACE, "peer").await?;
+        wait::until("the mesh port is closed", TIMEOUT, async || {
+            let response = plain_request(&peer, testbed.db.port(4743)).await;
+            wait::ensure(response.is_err(), format!("{response:?}"))
+        })
+        .await?;
+        let checker = Checker::for_hosts(&testbed.cluster);
+        checker.passes("host-ports-restricted").await?;
+        testbed.drop_new_connections(4743).await?;
+        plain_request(&peer, testbed.db.port(HTTP)).await?;
+        wait::until("a meshed client calls every port", TIMEOUT, async || {
+            let call = async { call_all(resolve("db.shop.mesh", 0).await?).await };
+            ensure!(testbed.web.run(call).await?, "plaintext");
+            Ok(())
+        })
+        .await
+    });
+}
+
+#[test]
 fn a_new_firewall_rule_reaches_a_pooled_connection() {
     run_in_netns(async {
         let testbed = Testbed::start([Native, Native]).await?;
@@ -133,6 +156,7 @@ async fn check_restart_without_watcher(server: SidecarKind) -> anyhow::Result<()
 /// Goes through all steps under traffic, with the kinds of the client and the server.
 async fn switch(kinds: [SidecarKind; 2]) -> anyhow::Result<Testbed> {
     let testbed = Testbed::start(kinds).await?;
+    testbed.set_mtls("Permissive", "Mesh").await?;
     let (rounds, is_over) = (
         Arc::new(AtomicU32::new(0)),
         Arc::new(AtomicBool::new(false)),
@@ -253,11 +277,32 @@ async fn check_late_hello(testbed: &Testbed) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Checks that a `Deny` rule for a namespace denies plaintext too, but no other meshed client.
+async fn check_denied_namespace(testbed: &Testbed) -> anyhow::Result<()> {
+    let is_open = async |port| is_identified(testbed.db.port(port)).await.is_ok();
+    let exempt = json!({"namespaces": ["batch"], "notNetworks": ["0.0.0.0/0", "::/0"]});
+    for (source, admits_plaintext) in [(json!({"namespaces": ["batch"]}), false), (exempt, true)] {
+        let rule = json!({"from": [source], "to": [{"ports": [OTHER_HTTP]}]});
+        let spec = json!({"action": "Deny", "rules": [rule]});
+        let policy = object("AuthorizationPolicy", "no-batch", &spec);
+        testbed.cluster.apply(&policy).await?;
+        wait::until("the rule applies to plaintext", TIMEOUT, async || {
+            ensure!(is_open(OTHER_HTTP).await == admits_plaintext && is_open(HTTP).await);
+            Ok(())
+        })
+        .await?;
+        let meshed = async { is_identified(resolve("db.shop.mesh", OTHER_HTTP).await?).await };
+        ensure!(testbed.web.run(meshed).await?);
+    }
+    Ok(())
+}
+
 /// Checks that a policy closes one port to plaintext, and no other.
 async fn check_required_mtls(testbed: &Testbed) -> anyhow::Result<()> {
     let is_open = async |port| is_identified(testbed.db.port(port)).await.is_ok();
     let call = async || is_identified(testbed.db.port(OTHER_HTTP)).await;
     wait::until("plaintext is accepted", TIMEOUT, call).await?;
+    check_denied_namespace(testbed).await?;
     let spec = json!({"action": "RequireMTLS", "ports": [OTHER_HTTP]});
     let policy = object("AuthorizationPolicy", "strict", &spec);
     testbed.cluster.apply(&policy).await?;

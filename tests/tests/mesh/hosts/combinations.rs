@@ -53,7 +53,7 @@ fn manifest(edge: SocketAddr) -> String {
     let backends = ["stable", "canary"].map(|name| json!({"name": name, "port": 80}));
     let rule = json!({"backendRefs": backends});
     let policy = json!({
-        "targetRef": {"name": "stable"}, "routedBackends": "Enforce",
+        "targetRef": {"name": "stable"},
         "action": "Deny", "rules": [{"to": [{"paths": ["/admin"]}]}],
     });
     let gateway = gateway_spec(&[listener("http", "HTTP", edge.port())]);
@@ -133,7 +133,7 @@ fn a_gateway_a_peer_and_proxyless_grpc_follow_each_step() {
 
         let checker = Checker::for_hosts(&cluster);
         checker
-            .warns("host-ports-restricted", &["shop/canary"])
+            .warns("host-ports-restricted", &["shop/stable"])
             .await?;
         let allowed = json!({"rules": [{"to": [{"ports": [HTTP]}]}]});
         cluster

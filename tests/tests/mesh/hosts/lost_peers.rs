@@ -150,15 +150,11 @@ fn dead_peer_timeout(value: &str) -> impl Fn(&mut Value) {
 }
 
 #[test]
-fn a_request_waits_for_an_unreachable_host_as_long_as_configured() {
+fn a_post_waits_for_an_unreachable_host_unless_a_timeout_is_set() {
     run_in_netns(async {
         let mut network = Network::start("http", |_| ()).await?;
-        let sidecar = network
-            .add_sidecar("long", unreachable_timeout("5m"))
-            .await?;
-        let gateway = network
-            .add_gateway("HTTP", unreachable_timeout("5m"))
-            .await?;
+        let sidecar = network.add_sidecar("default", |_| ()).await?;
+        let gateway = network.add_gateway("HTTP", |_| ()).await?;
         let short = network
             .add_sidecar("short", unreachable_timeout("9s"))
             .await?;
@@ -183,6 +179,22 @@ fn a_request_waits_for_an_unreachable_host_as_long_as_configured() {
             let head = read_head(&mut ends.client).await?;
             ensure!(head.starts_with("HTTP/1.1 204"), "{head}");
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_post_fails_once_its_silent_endpoint_is_removed() {
+    run_in_netns(async {
+        let mut network = Network::start("http", |_| ()).await?;
+        let sidecar = network.add_sidecar("web", |_| ()).await?;
+        let mut ends = network.connect(sidecar).await?;
+
+        network.server.shell(DROP_MESH_PORT).await?;
+        let without_endpoints = service("api", "other", "http").to_string();
+        network.cluster.apply(&without_endpoints).await?;
+        let head = read_head(&mut ends.client).await?;
+        ensure!(head.starts_with("HTTP/1.1 503"), "{head}");
         Ok(())
     });
 }

@@ -97,15 +97,14 @@ async fn check(
     } else {
         blocked.push(probe);
     }
-    if is_named && cell.is_extensible() {
-        policy["routedBackends"] = json!("Enforce");
-        if cell.target == Target::NamedPort {
-            // An extension needs the port in the form of the Service's `targetPort`.
-            policy["ports"] = json!(["main", 80]);
-        }
+    if is_named && cell.is_extensible() && cell.target == Target::NamedPort {
+        // An extension needs the port in the form of the Service's `targetPort`.
+        policy["ports"] = json!(["main", 80]);
         let warnings = bench.apply(&cell.objects(&policy)).await?;
         fault = names_gap(&warnings).then(|| format!("{cell:?}: extended, but {warnings:?}"));
         blocked.push(bench.send_forbidden(cell).await?);
+    } else if is_named && cell.is_extensible() {
+        fault = Some(format!("{cell:?}: not extended: {warnings:?}"));
     }
     bench.delete(&objects).await?;
     Ok(fault)

@@ -1,7 +1,7 @@
 //! A host keeps its policies, or closes, while its sidecar stops and restarts.
 
 use anyhow::{Context, ensure};
-use maille_tests::mesh::{Mesh, object, send_line};
+use maille_tests::mesh::{Mesh, NAMESPACE, object, send_line, service};
 use maille_tests::sidecar::Sidecar;
 use maille_tests::wait;
 use serde_json::{Value, json};
@@ -70,18 +70,35 @@ async fn a_host_keeps_its_policies_or_closes_across_restarts() -> anyhow::Result
     server(&mut mesh)?.ready().await?;
     await_status(listen, ["GET /", ""], 403).await?;
     ensure!(mesh.application("one").requests() == served);
-
-    // With addresses, clients would fall back to plaintext after the next stop.
-    let file = mesh.cluster.path().join("fallback.yaml");
-    let fallback = object("Workload", "one", &json!({"addresses": ["192.0.2.1"]}));
-    for document in [fallback, policy] {
-        std::fs::write(&file, document)?;
-        let arguments = ["apply", "-f", &file.to_string_lossy()];
-        let output = mesh.cluster.cli(&arguments).await?;
-        let is_reported = output
-            .stderr
-            .contains("can bypass AuthorizationPolicy shop/web");
-        ensure!(is_reported, "{output:?}");
-    }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_host_gets_plaintext_only_on_purpose() -> anyhow::Result<()> {
+    let mut mesh = Mesh::start("http", &["one"]).await?;
+    let listen = mesh.add_service("web", "one").await?;
+    let address = mesh.application("one").address();
+    let port = json!({"name": "main", "port": address.port()});
+    let mut workload = json!({
+        "apiVersion": "maille.dev/v1alpha1", "kind": "Workload",
+        "metadata": {"name": "one", "namespace": NAMESPACE, "labels": {"app": "one"}},
+        "spec": {"addresses": [address.ip()], "ports": [port]},
+    });
+    let mut web = service("web", "one", "http");
+    web["spec"]["ports"][0]["targetPort"] = json!("main");
+    mesh.apply(&format!("{web}\n---\n{workload}")).await?;
+    await_status(listen, ["GET /", ""], 200).await?;
+
+    stop(server(&mut mesh)?).await?;
+    let document = workload.to_string();
+    let output = mesh.cluster.cli_with_file(&["apply"], &document).await?;
+    ensure!(
+        output.stderr.contains("sidecar is not running"),
+        "{output:?}"
+    );
+    await_status(listen, ["GET /", ""], 503).await?;
+
+    workload["metadata"]["labels"]["maille.dev/plaintext-fallback"] = json!("true");
+    mesh.cluster.apply(&workload.to_string()).await?;
+    await_status(listen, ["GET /", ""], 200).await
 }

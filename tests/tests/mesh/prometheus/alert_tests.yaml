@@ -45,10 +45,26 @@ tests:
             labels: 'ALERTS{alertname="MailleControllerDown", alertstate="firing",
               severity="warning"}'
 
-  - name: backups are first not expected, then current at one controller, and then stop
+  - name: a new mesh makes no backup
     interval: 1m
     input_series:
-      - {series: 'maille_controller_backup_max_age_seconds{pod="c1"}', values: '0x20 600x40'}
+      - {series: 'maille_controller_backup_max_age_seconds{pod="c1"}', values: '1200x60'}
+      - {series: 'maille_controller_backup_timestamp_seconds{pod="c1"}', values: '_x10 0x50'}
+      - {series: 'maille_controller_mesh_incarnation{pod="c1"}', values: '_x10 600x50'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="MailleBackupOverdue"}', eval_time: 29m, exp_samples: []}
+      - expr: ALERTS{alertname="MailleBackupOverdue"}
+        eval_time: 50m
+        exp_samples:
+          - value: 1
+            labels: 'ALERTS{alertname="MailleBackupOverdue", alertstate="firing",
+              severity="warning"}'
+
+  - name: backups are first not due, then current at one controller, and then stop
+    interval: 1m
+    input_series:
+      - {series: 'maille_controller_backup_max_age_seconds{pod="c1"}', values: '600x60'}
+      - {series: 'maille_controller_mesh_incarnation{pod="c2"}', values: '700x60'}
       - {series: 'maille_controller_backup_timestamp_seconds{pod="c1"}', values: '0x20 1260x40'}
       - {series: 'maille_controller_backup_timestamp_seconds{pod="c2"}', values: '0x60'}
     promql_expr_test:

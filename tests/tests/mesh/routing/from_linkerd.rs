@@ -17,6 +17,7 @@ spec:
   routes:
     - {name: broad, condition: {pathRegex: '/pay/.*'}}
     - {name: read, condition: {method: GET, pathRegex: '/books/[^/]*'}, isRetryable: true}
+    - {name: any, condition: {pathRegex: /any}, isRetryable: true}
     - {name: slow, condition: {pathRegex: '/slow|/late'}, timeout: 50ms}
 MORE
     - {name: hidden, condition: {method: GET, pathRegex: /pay/by/card}, isRetryable: true}
@@ -58,15 +59,17 @@ const SERVICES: [(&str, &str); 6] = [
 ];
 /// A Service, a request whose first attempt gets 500, its final status, and the attempts at `one`
 /// and at `two`.
-const CASES: [(&str, &str, u16, [u64; 2]); 12] = [
+const CASES: [(&str, &str, u16, [u64; 2]); 14] = [
     ("profile", "GET /books/1?page=2", 200, [2, 0]),
     ("profile", "POST /books/1", 500, [1, 0]),
     ("profile", "GET /books/1/unmatched", 500, [1, 0]),
     ("profile", "GET /pay/by/card", 500, [1, 0]),
+    ("profile", "POST /any", 200, [2, 0]),
     ("profile", "PUT /pay/", 500, [1, 0]),
     ("profile", "PUT /other", 200, [2, 0]),
     ("budget", "GET /", 500, [1, 0]),
     ("route", "GET /books", 200, [2, 0]),
+    ("route", "POST /books", 200, [2, 0]),
     ("route", "GET /unmatched", 404, [0, 0]),
     ("annotated", "POST /", 200, [2, 0]),
     ("annotated", "GET /next", 200, [0, 2]),

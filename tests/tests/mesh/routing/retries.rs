@@ -191,7 +191,39 @@ async fn a_failure_is_retried_if_the_policy_lists_it(
         }
     }
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    check_methods(&mesh, cases[0].name, listeners[0]).await?;
     check_route_retry(&mesh, cases[0].name, listeners[0], client_kind).await
+}
+
+/// Checks which methods are repeated after a response and after a reset.
+async fn check_methods(mesh: &Mesh, service: &str, listen: SocketAddr) -> anyhow::Result<()> {
+    let check = async |step: &str, expected: [u64; 3]| {
+        for (method, expected) in ["PUT", "POST", "PATCH"].into_iter().zip(expected) {
+            for fault in ["x-reply-status=504", "x-reply-close=1"] {
+                let key = format!("{step}-{method}-{}", fault.replace('=', "-"));
+                let line = format!("{method} / x-key={key} x-fail-first=1 {fault}");
+                send_line(listen, &line).await?;
+                let attempts = mesh.application("one").attempts(&key);
+                ensure!(attempts == expected, "{key}: {attempts} attempts");
+            }
+        }
+        Ok(())
+    };
+    check("default", [2, 1, 1]).await?;
+
+    let retries = json!({"retries": {"attempts": 2, "on": ["5xx"], "backoff": {"base": "1ms"}}});
+    let mut labelled: Value = serde_json::from_str(&policy(service, &retries))?;
+    labelled["metadata"]["labels"] = json!({"maille.dev/retry-methods": "all"});
+    mesh.apply(&labelled.to_string()).await?;
+    check("label", [2, 2, 2]).await?;
+
+    let rules = json!([{
+        "matches": [{}, {"method": "POST"}],
+        "retry": {"codes": [504]},
+        "backendRefs": [{"name": service, "port": 80}],
+    }]);
+    mesh.apply(&route(service, &rules)).await?;
+    check("rule", [2, 2, 1]).await
 }
 
 /// Checks that a rule's `retry` replaces the policy of `service`, which retries every 5xx twice.

@@ -108,8 +108,11 @@ async fn refused_and_reset_streams_are_distinguished(
     for listen in &listeners {
         wait_until_reachable(*listen).await?;
     }
-    let policies = ["refused-stream", "reset"].map(|name| policy(name, &retries(name)));
-    mesh.apply(&policies.join("\n---\n")).await?;
+    // A call is a POST, which a reset repeats only on request.
+    let mut reset: Value = serde_json::from_str(&policy("reset", &retries("reset")))?;
+    reset["metadata"]["labels"] = json!({"maille.dev/retry-methods": "all"});
+    let refused = policy("refused-stream", &retries("refused-stream"));
+    mesh.apply(&format!("{refused}\n---\n{reset}")).await?;
     for (condition, fault, expected) in cases {
         let listen = listeners[usize::from(condition == "reset")];
         let key = format!("{condition}-{fault}");
@@ -162,7 +165,7 @@ async fn an_unsent_request_fails_over_under_any_policy(
     mesh.apply(&documents.join("\n---\n")).await?;
     for (name, listen) in names.iter().zip(&listeners).take(3) {
         for number in 0..20 {
-            let response = send_line(*listen, "GET /").await?;
+            let response = send_line(*listen, ["GET /", "POST /"][number / 10]).await?;
             ensure!(
                 response.status == 200,
                 "{name}, request {number}: {} {}",

@@ -1,5 +1,7 @@
 //! `Service` and `Workload`: ports, addresses and health checks.
 
+mod backend_tls;
+
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 

@@ -28,6 +28,8 @@ const FORGED_USER_AGENT: &str = r#"x","status":200,"y":"\ " 200 -"#;
 const VOLATILE_FIELDS: [&str; 4] = ["time", "client", "duration_ms", "first_byte_ms"];
 /// The paths that the test requests over HTTP/1 and gRPC.
 const HTTP_PATHS: [&str; 4] = ["/fine?a=b", "/secret", "/forged%0a%22?a=\\n", "/missing"];
+/// Follows every query, whose parameter `a` is visible. No log may show it.
+const SECRET: &str = "swordfish";
 const GRPC_PATHS: [&str; 2] = ["/shop.Cart/Add", "/shop.Cart/Secret"];
 /// The key of the opaque connection's log line.
 const OPAQUE: &str = "opaque";
@@ -71,6 +73,8 @@ async fn envoy_and_the_native_sidecar_log_the_same_in_apache_format() -> anyhow:
     let caller = "127.0.0.1 - spiffe://mesh.test/ns/shop/sa/caller";
     let expected = format!("{caller}  \"CONNECT shop/raw:80 TCP\" - 12 \"-\" \"-\"");
     ensure!(lines[OPAQUE] == expected, "{lines:#?}");
+    let referer = "\"https://shop.test/?a=1&*\"";
+    ensure!(lines["/missing"].contains(referer), "{lines:#?}");
     Ok(())
 }
 
@@ -112,8 +116,10 @@ async fn echo_round_trip(listen: SocketAddr, text: &[u8]) -> anyhow::Result<()> 
 /// Sends all requests to servers with one kind of sidecar, and returns their log lines.
 async fn collect_lines(kind: SidecarKind, log_format: &str) -> anyhow::Result<Lines> {
     let mut mesh = Mesh::start_with_kinds([SidecarKind::Native, kind], "http", &[]).await?;
-    let settings =
-        json!({"accessLog": {"overrides": [{"namespace": NAMESPACE, "format": log_format}]}});
+    let settings = json!({
+        "accessLog": {"overrides": [{"namespace": NAMESPACE, "format": log_format}]},
+        "tap": {"queryParameters": ["a", "')% é"]},
+    });
     let deny = json!({
         "selector": {"matchLabels": {"kind": "http"}}, "action": "Deny",
         "rules": [{"to": [{"paths": ["/secret", "/shop.Cart/Secret"]}]}],
@@ -164,7 +170,10 @@ async fn collect_lines(kind: SidecarKind, log_format: &str) -> anyhow::Result<Li
     // Response sizes vary because they echo the request, so only check that all bytes were counted.
     for (path, size) in sizes {
         let line = lines.get_mut(path).context(path)?;
+        ensure!(!line.contains(SECRET), "{line}");
         *line = line
+            // Envoy hides the names of parameters too.
+            .replace("code=*", "*")
             .replace(&format!("\"bytes_out\":{size}"), "\"bytes_out\":\"all\"")
             .replace(&format!(" {size} \""), " all \"");
     }
@@ -172,7 +181,12 @@ async fn collect_lines(kind: SidecarKind, log_format: &str) -> anyhow::Result<Li
 }
 
 fn get(path: &str) -> anyhow::Result<Request<Full<Bytes>>> {
-    let request = Request::get(path)
+    let mut target = path.to_owned();
+    if path.contains('?') {
+        target += &format!("&code={SECRET}");
+    }
+    let request = Request::get(target)
+        .header("referer", format!("https://shop.test/?a=1&code={SECRET}"))
         .header("host", "web.test")
         .header("user-agent", FORGED_USER_AGENT)
         .header("x-request-id", "7")

@@ -1,4 +1,5 @@
-//! A user of one namespace learns no name from another, neither from an output nor by a filter.
+//! A user of one namespace learns no name from another, neither from an output nor by a filter. A
+//! viewer learns no path.
 
 use anyhow::ensure;
 use maille_tests::application::Application;
@@ -12,6 +13,8 @@ use crate::security::admin_roles::issue_certificate;
 
 /// The other namespace, its client and its server.
 const HIDDEN_NAMES: [&str; 3] = ["bank", "teller", "vault"];
+/// Has no digit, so its template is the path itself.
+const SECRET_PATH: &str = "/invite/swordfish";
 
 async fn user_of_shop(fixture: &Fixture, role: &str) -> anyhow::Result<User> {
     let grant = ["--role", role, "--namespace", "shop"];
@@ -38,7 +41,7 @@ async fn a_user_of_one_namespace_sees_no_name_from_another() -> anyhow::Result<(
 
     let tap = LiveCommand::start(&editor, "tap -A -o json", 2).await?;
     send(foreign, 3, "GET /", 200).await?;
-    send(incoming, 1, "GET /", 200).await?;
+    send(incoming, 1, &format!("GET {SECRET_PATH}"), 200).await?;
     send(outgoing, 1, "GET /", 200).await?;
     let crossing = json!([
         {"client": {"kind": "Hidden"}, "server": {"name": "api"}},
@@ -71,9 +74,25 @@ async fn a_user_of_one_namespace_sees_no_name_from_another() -> anyhow::Result<(
         ensure!(is_denied, "{command}: {output:?}");
     }
 
+    check_paths(&viewer, &editor).await?;
     let mut leaks = leaking_outputs(&viewer).await?;
     leaks.extend(leaking_filters(&viewer).await?);
     ensure!(leaks.is_empty(), "{}", leaks.join("\n"));
+    Ok(())
+}
+
+/// Checks that only the user who may tap sees a path, and that the other learns the reason.
+async fn check_paths(viewer: &User, editor: &User) -> anyhow::Result<()> {
+    for line in ["routes", "routes --by-path -o json"] {
+        let output = editor.run(line).await?;
+        ensure!(output.stdout.contains(SECRET_PATH), "{line}: {output:?}");
+    }
+    for line in ["routes", "routes --by-path -o json", "authz suggest"] {
+        let output = viewer.try_run(line).await?;
+        let is_hidden = !format!("{output:?}").contains(SECRET_PATH);
+        let has_reason = output.stderr.contains("permission to tap");
+        ensure!(is_hidden && has_reason, "{line}: {output:?}");
+    }
     Ok(())
 }
 
@@ -89,7 +108,7 @@ async fn leaking_outputs(viewer: &User) -> anyhow::Result<Vec<String>> {
         "routes",
         "routes --by-path -A",
         "authz -A",
-        "authz suggest -A",
+        "authz suggest -A --ports-only",
     ] {
         for format in ["wide", "json"] {
             let line = format!("{command} -o {format}");

@@ -43,7 +43,7 @@ fn causes() -> anyhow::Result<Vec<(&'static str, Vec<String>, &'static str)>> {
     let (issuer, _) = inline_issuer_and_token()?;
     let elsewhere =
         json!({"matches": [{"path": {"value": "/v1"}}], "backendRefs": [backend("api", 1)]});
-    let check = json!({"backendRef": {"name": "idle", "port": 80}});
+    let check = json!({"backendRef": {"name": "idle", "port": 80}, "http": {"path": ""}});
     let abort = json!({"abort": {"percent": 100, "httpStatus": 418}});
     let limit = json!({"total": {"requests": 1, "unit": "Hour"}});
     #[rustfmt::skip]
@@ -119,9 +119,8 @@ async fn a_canary_without_the_policy_shows_before_it_is_applied() -> anyhow::Res
     let _canary = fixture.add_server("canary", "http").await?;
     fixture.add_client("web", ["api"]).await?;
     let (issuer, _) = inline_issuer_and_token()?;
-    fixture
-        .apply(&for_api("JWTPolicy", json!({"issuers": [issuer]})))
-        .await?;
+    let exempting = json!({"issuers": [issuer], "routedBackends": "Exempt"});
+    fixture.apply(&for_api("JWTPolicy", exempting)).await?;
     let user = fixture.admin();
     let asked = "why --from web -X POST http://api.shop/orders";
     user.run(&format!("{asked} --expect deny")).await?;

@@ -2,9 +2,16 @@
 
 use super::{CONTROLLER, TOKEN, boot_with_packages, skip};
 
-const ENABLE: &str = r#"
-test "$(systemctl is-enabled maille-backup.timer)" = disabled
-systemctl enable --now maille-backup.timer
+/// The timer runs, and its service does not fail while there is no controller.
+const UNCONFIGURED: &str = r"
+dpkg --install /mnt/*.deb
+systemctl is-enabled maille-backup.timer
+systemctl is-active maille-backup.timer
+systemctl start maille-backup.service
+test ! -e /var/lib/maille-backups
+";
+
+const BACK_UP: &str = r#"
 systemctl start maille-backup.service
 maille snapshot inspect /var/lib/maille-backups/*.snapshot
 maille --socket /run/maille/admin.sock check | grep 'the last backup is'
@@ -28,9 +35,16 @@ dpkg --remove maille-controller
 test "$(systemctl is-active maille-backup.timer)" = inactive
 dpkg --install /mnt/maille-controller_*.deb
 systemctl is-active maille-backup.timer
-dpkg --purge maille-controller
+cp /var/lib/maille/secrets/kek /tmp/kek
+dpkg --purge maille-controller | grep 'rm -r /var/lib/maille-backup-keys/'
 test ! -L /etc/systemd/system/timers.target.wants/maille-backup.timer
 ls /var/lib/maille-backups/*.snapshot
+test "$(stat -c '%U %a' /var/lib/maille-backup-keys)" = 'root 700'
+test "$(ls /var/lib/maille-backup-keys/* | xargs)" = 'kek trust-domain'
+dpkg --install /mnt/maille-controller_*.deb
+maille-controller init --secrets /tmp/new --admin-dir /tmp/new-admin --trust-domain mesh.test \
+    --endpoint c1:4702 --keep-kek-of /var/lib/maille-backup-keys/*
+cmp /tmp/kek /tmp/new/kek
 "#;
 
 #[tokio::test]
@@ -40,9 +54,10 @@ async fn the_timer_saves_backups_that_outlive_the_package() {
         Ok(machine) => machine,
         Err(reason) => return skip(reason),
     };
+    machine.run(UNCONFIGURED);
     machine.run(CONTROLLER);
     machine.until("the controller issues a token", TOKEN).await;
-    machine.run(ENABLE);
+    machine.run(BACK_UP);
     machine.run(CUSTOMIZE);
     let has_pruned = "grep 'deleted /srv/backups/' /mnt/maille-backup.log";
     machine.until("the timer has run twice", has_pruned).await;

@@ -1498,7 +1498,7 @@ pub struct TlsOrigination {
     /// Only for an ExternalService.
     #[prost(message, optional, tag = "6")]
     pub client_certificate: ::core::option::Option<OriginationCertificate>,
-    /// Accepts any certificate. Only for a gateway's backends.
+    /// Accepts any certificate. Only for a Service.
     #[prost(bool, tag = "40")]
     pub skip_verification: bool,
 }
@@ -1624,6 +1624,10 @@ pub struct Inbound {
     /// of this mesh in Linkerd's header and format.
     #[prost(string, tag = "40")]
     pub linkerd_identity_domain: ::prost::alloc::string::String,
+    /// Whether undeclared ports reject a request line without a version that could forge a header or
+    /// bypass a rate limit.
+    #[prost(bool, tag = "45")]
+    pub rejects_versionless_requests: bool,
     /// Like `InboundPort.jwt`, for ports that are not in `ports`.
     #[prost(message, optional, tag = "50")]
     pub default_jwt: ::core::option::Option<JwtVerification>,
@@ -1638,6 +1642,14 @@ pub struct Inbound {
     /// `80,8000-8010`.
     #[prost(string, tag = "53")]
     pub closed_on_mesh_port: ::prost::alloc::string::String,
+    /// Whether the access log hides the values of queries, except those of `logged_parameters`.
+    #[prost(bool, tag = "71")]
+    pub hides_query_values: bool,
+    #[prost(string, repeated, tag = "70")]
+    pub logged_parameters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether only mTLS clients reach an application that listens only on loopback.
+    #[prost(bool, tag = "54")]
+    pub loopback_requires_mtls: bool,
 }
 impl ::prost::Name for Inbound {
     const NAME: &'static str = "Inbound";
@@ -2018,6 +2030,10 @@ pub struct RouteRetry {
     /// Whether the per-try timeout also covers the response's body.
     #[prost(bool, tag = "3")]
     pub timeout_covers_body: bool,
+    /// Whether a request with a non-idempotent method is retried only if it was not processed, or for
+    /// a gRPC status in `retry_on`.
+    #[prost(bool, tag = "4")]
+    pub idempotent_only: bool,
 }
 impl ::prost::Name for RouteRetry {
     const NAME: &'static str = "RouteRetry";
@@ -2073,7 +2089,7 @@ pub struct Destination {
     /// Set for an ExternalService, whose `service` is `<name>.external`.
     #[prost(message, optional, tag = "6")]
     pub external: ::core::option::Option<ExternalCluster>,
-    /// Set if a BackendTLSPolicy targets the Service. Only gateways use it.
+    /// Set if a BackendTLSPolicy targets the Service.
     #[prost(message, optional, tag = "7")]
     pub gateway_tls: ::core::option::Option<TlsOrigination>,
     /// The port's declared protocol if it is HTTP/2 or gRPC. A gateway uses HTTP/2 for these backends
@@ -2095,6 +2111,9 @@ pub struct Destination {
     pub last_connect_timeout: ::core::option::Option<
         super::super::google::protobuf::Duration,
     >,
+    /// Whether sidecars use `gateway_tls` too, for HTTP requests to endpoints outside the mesh.
+    #[prost(bool, tag = "12")]
+    pub sidecars_originate_tls: bool,
 }
 impl ::prost::Name for Destination {
     const NAME: &'static str = "Destination";
@@ -3259,6 +3278,9 @@ pub struct TrafficResponse {
     pub table_id: u64,
     #[prost(bool, tag = "9")]
     pub has_resent: bool,
+    /// Whether some rows lack their path template, because the caller may tap neither of their ends.
+    #[prost(bool, tag = "10")]
+    pub has_hidden_paths: bool,
 }
 impl ::prost::Name for TrafficResponse {
     const NAME: &'static str = "TrafficResponse";
@@ -5059,7 +5081,7 @@ pub struct StatusResponse {
     pub rollout: ::core::option::Option<Rollout>,
     #[prost(message, optional, tag = "20")]
     pub upgrade: ::core::option::Option<UpgradeStatus>,
-    /// The value of `mtls.port` in MeshSettings.
+    /// The value of `mtls.port` in MeshSettings, or else the mesh's default.
     #[prost(string, tag = "21")]
     pub mtls_port: ::prost::alloc::string::String,
 }
@@ -5089,6 +5111,10 @@ pub struct UpgradeStatus {
     /// upgrade is finalized or held, or if a controller is older.
     #[prost(int64, tag = "4")]
     pub finalizes_at: i64,
+    /// The number of objects whose traffic the finalization would change. While there are any, only
+    /// `FinalizeUpgrade` finalizes. Absent if the controller has not counted them yet.
+    #[prost(uint32, optional, tag = "5")]
+    pub pending_changes: ::core::option::Option<u32>,
 }
 impl ::prost::Name for UpgradeStatus {
     const NAME: &'static str = "UpgradeStatus";
@@ -6616,6 +6642,9 @@ pub struct Proxy {
     /// known.
     #[prost(string, tag = "30")]
     pub redirection_fault: ::prost::alloc::string::String,
+    /// Absent if the proxy has nothing to report.
+    #[prost(message, optional, tag = "31")]
+    pub host: ::core::option::Option<HostReport>,
 }
 impl ::prost::Name for Proxy {
     const NAME: &'static str = "Proxy";
@@ -6625,6 +6654,31 @@ impl ::prost::Name for Proxy {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.Proxy".into()
+    }
+}
+/// What a host's sidecar or agent finds about the traffic that it does not see. Ports are those of
+/// the workload, written like `80,8000-8010`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HostReport {
+    /// The ports whose application accepts connections from other hosts without the proxy.
+    #[prost(string, tag = "1")]
+    pub unredirected_ports: ::prost::alloc::string::String,
+    /// The ports on which plaintext reaches an application that listens only on loopback, below
+    /// feature level 6.
+    #[prost(string, tag = "2")]
+    pub loopback_ports: ::prost::alloc::string::String,
+    /// Whether outbound connections to all addresses are redirected.
+    #[prost(bool, tag = "3")]
+    pub redirects_egress: bool,
+}
+impl ::prost::Name for HostReport {
+    const NAME: &'static str = "HostReport";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.HostReport".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.HostReport".into()
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6688,7 +6742,7 @@ impl ::prost::Name for OpenHosts {
 /// The objects whose traffic or meaning changes when the pending upgrade is finalized.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FinalizationChanges {
-    /// At most 500. Omits the objects that the caller may not view.
+    /// At most 250 for each kind of change. Omits the objects that the caller may not view.
     #[prost(message, repeated, tag = "1")]
     pub changes: ::prost::alloc::vec::Vec<FinalizationChange>,
     /// The number of further changes.
@@ -6894,9 +6948,13 @@ pub struct BackupStatus {
     /// The time of the last backup in Unix seconds, or 0.
     #[prost(uint64, tag = "1")]
     pub last_at: u64,
-    /// This controller's `backupMaxAge`, or 0.
+    /// This controller's `backupMaxAge`.
     #[prost(uint64, tag = "2")]
     pub max_age_seconds: u64,
+    /// When the mesh was founded or last recovered, in Unix seconds. The first backup is due
+    /// `max_age_seconds` later.
+    #[prost(uint64, tag = "3")]
+    pub founded_at: u64,
 }
 impl ::prost::Name for BackupStatus {
     const NAME: &'static str = "BackupStatus";
@@ -12669,6 +12727,10 @@ pub struct NodePod {
     /// Closes the connections that bypass the proxy.
     #[prost(bool, tag = "5")]
     pub close_plaintext: bool,
+    /// The ports that are strict or have a policy, such as `80,8000-8010`. The daemon closes the
+    /// inbound connections that bypass the proxy on these. Absent below feature level 6.
+    #[prost(string, optional, tag = "6")]
+    pub protected_ports: ::core::option::Option<::prost::alloc::string::String>,
 }
 impl ::prost::Name for NodePod {
     const NAME: &'static str = "NodePod";
@@ -13664,6 +13726,9 @@ pub struct TrafficHereRequest {
     /// If not empty, asks only for the resent periods that none of these tables holds.
     #[prost(uint64, repeated, tag = "5")]
     pub live_tables: ::prost::alloc::vec::Vec<u64>,
+    /// The namespaces that the user may tap, and whose path templates are visible. Empty: all.
+    #[prost(string, repeated, tag = "6")]
+    pub path_namespaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for TrafficHereRequest {
     const NAME: &'static str = "TrafficHereRequest";

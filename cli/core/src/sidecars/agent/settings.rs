@@ -1,5 +1,6 @@
 //! Reads an agent's configuration, as `maille-proxy check-config` resolves it.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -79,7 +80,7 @@ impl AgentKind {
 /// The `listen` section.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 pub struct ListenSection {
-    pub admin: String,
+    pub admin: SocketAddr,
 }
 
 impl AgentSettings {
@@ -188,7 +189,7 @@ agent: {socket: /data/agent.sock, kind: envoy, files: null}
         let settings = settings();
         assert_eq!(settings.workload.locality, "eu/a");
         assert_eq!(settings.agent.socket, Path::new("/data/agent.sock"));
-        assert_eq!(settings.listen.admin, "127.0.0.1:4790");
+        assert_eq!(settings.listen.admin.to_string(), "127.0.0.1:4790");
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Builds Envoy's bootstrap config, which gets all resources through the agent's socket. No IO.
 
 use serde_json::{Value, json};
+use xds_api::envoy_admin::AdminAddresses;
 
 use crate::sidecars::agent::settings::AgentSettings;
 
@@ -18,6 +19,12 @@ const MAX_RE2_PROGRAM_SIZE: u32 = 512;
 /// Returns the config that `envoy --config-path` reads.
 pub fn bootstrap(settings: &AgentSettings, service_account: &str, admin_port: u16) -> Value {
     let ads_source = json!({"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": INITIAL_FETCH_TIMEOUT});
+    let addresses = AdminAddresses {
+        agent_socket: &settings.agent.socket,
+        agent_admin: settings.listen.admin,
+        port: admin_port,
+        is_pod: false,
+    };
     json!({
         "node": node(settings, service_account),
         "dynamic_resources": {
@@ -37,14 +44,12 @@ pub fn bootstrap(settings: &AgentSettings, service_account: &str, admin_port: u1
                 "grpc_services": [agent_service()],
             },
         },
-        "static_resources": {"clusters": [agent_cluster(settings)]},
+        "static_resources": addresses.static_resources(&agent_cluster(settings)),
         "layered_runtime": {"layers": [{
             "name": "maille",
             "static_layer": {"re2.max_program_size.error_level": MAX_RE2_PROGRAM_SIZE},
         }]},
-        "admin": {
-            "address": {"socket_address": {"address": "127.0.0.1", "port_value": admin_port}},
-        },
+        "admin": addresses.admin(),
     })
 }
 

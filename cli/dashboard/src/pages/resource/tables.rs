@@ -27,7 +27,7 @@ pub(super) fn routes(location: &Location, rows: &[TrafficRow]) -> Markup {
         html! {
             td .request {
                 (Health::of(it).dot()) " "
-                @if operation.is_empty() { span .muted { "(path not reported)" } } @else { (widgets::untrusted(operation)) }
+                @if operation.is_empty() { span .muted { "(path not available)" } } @else { (widgets::untrusted(operation)) }
                 @if !route.is_empty() { " " (Health::Idle.badge(&cli_core::printer::one_line(route))) }
             }
             td .errors { (widgets::errors(it, Some(location), operation)) }

@@ -364,11 +364,28 @@ fn temporary_objects_of_the_guide_open_nothing() {
 
 #[test]
 fn canary_keeps_its_own_policies() {
-    let split = "parentRefs: [{kind: Service, name: web}], rules: [{backendRefs: [{name: next}]}]";
-    run(&[server(""), object("GRPCRoute", "split", split)]).has(
-        "linkerd-server-web",
-        &format!("{WEB_SCOPE}, routedBackends: Exempt, rules: []"),
-    );
+    let of_web = "parentRefs: [{kind: Service, name: web, port: 80}]";
+    let to_web = "backendRefs: [{name: web, port: 80}]";
+    let mirror = "filters: [{type: RequestMirror, requestMirror: {backendRef: {name: next}}}]";
+    let exempt = "routedBackends: Exempt, ";
+    for (parents, rule, field) in [
+        (of_web, "backendRefs: [{name: next}]", exempt),
+        (of_web, "backendRefs: [{name: web, port: 81}]", exempt),
+        (of_web, &*format!("{to_web}, {mirror}"), exempt),
+        (
+            "parentRefs: [{name: edge}]",
+            "backendRefs: [{name: web}, {name: next}]",
+            exempt,
+        ),
+        (of_web, to_web, ""),
+        ("parentRefs: [{name: edge}]", to_web, ""),
+    ] {
+        let route = format!("{parents}, rules: [{{{rule}}}]");
+        run(&[server(""), object("GRPCRoute", "split", &route)]).has(
+            "linkerd-server-web",
+            &format!("{WEB_SCOPE}, {field}rules: []"),
+        );
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The check of the last backup's age. Pure.
 
 use jiff::SignedDuration;
+use xds_api::generated::maille::v1::BackupStatus;
 
 use super::survey::Survey;
 use crate::commands::check::{CheckId, Finding};
@@ -12,28 +13,57 @@ const MAX_SKEW_SECONDS: u64 = 3600;
 /// An overdue backup does not affect traffic, so it is only a warning. `now` is in Unix seconds.
 pub(super) fn finding(survey: &Survey, now: i64) -> Finding {
     let statuses = survey.controllers.iter().filter_map(|it| it.health.backup);
-    let last_at = statuses.clone().map(|it| it.last_at).max().unwrap_or(0);
-    if last_at > now.cast_unsigned() + MAX_SKEW_SECONDS {
+    check_age(&Vec::from_iter(statuses), now.cast_unsigned())
+}
+
+fn check_age(statuses: &[BackupStatus], now: u64) -> Finding {
+    let last_at = statuses.iter().map(|it| it.last_at).max().unwrap_or(0);
+    if last_at > now + MAX_SKEW_SECONDS {
         let detail = "a wrong clock has dated the last backup in the future, so its age is unknown; save a new one";
         return Finding::failed(ID, detail.to_owned()).or_warning();
     }
-    let age = (last_at > 0).then(|| now.cast_unsigned().saturating_sub(last_at));
+    let age = (last_at > 0).then(|| now.saturating_sub(last_at));
     let last = age.map_or("no backup is recorded".to_owned(), |age| {
         format!("the last backup is {} old", format_seconds(age))
     });
-    let limits = statuses.map(|it| it.max_age_seconds);
+    let limits = statuses.iter().map(|it| it.max_age_seconds);
     let Some(limit) = limits.filter(|limit| *limit > 0).min() else {
         let detail = format!("{last}; `backupMaxAge` is not set");
         return Finding::new(ID, true, detail, String::new());
     };
     let overdue = format!(
-        "{last}, and `backupMaxAge` is {}; run the CronJob or the systemd service `maille-backup`, \
-         and read its log; see docs/guides/backup-and-restore.md",
+        "{last}, and `backupMaxAge` is {}; schedule backups, or run the CronJob or the systemd \
+         service `maille-backup` and read its log; see docs/guides/backup-and-restore.md",
         format_seconds(limit)
     );
-    Finding::new(ID, age.is_some_and(|age| age <= limit), last, overdue).or_warning()
+    // A new mesh has as long for its first backup as for each later one.
+    let founded_at = statuses.iter().map(|it| it.founded_at).max().unwrap_or(0);
+    let waited = age.unwrap_or(now.saturating_sub(founded_at));
+    Finding::new(ID, waited <= limit, last, overdue).or_warning()
 }
 
 fn format_seconds(seconds: u64) -> String {
     format!("{:#}", SignedDuration::from_secs(seconds.cast_signed()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_backup_is_due_after_the_limit() {
+        let is_overdue = |last_at, now| {
+            let status = BackupStatus {
+                last_at,
+                max_age_seconds: 100,
+                founded_at: 1_000,
+            };
+            check_age(&[status], now).is_warning()
+        };
+        assert!(!is_overdue(0, 1_100));
+        assert!(is_overdue(0, 1_101));
+        assert!(!is_overdue(2_000, 2_100));
+        // A recovery does not excuse an old backup.
+        assert!(is_overdue(500, 1_001));
+    }
 }

@@ -54,9 +54,11 @@ fn finalization(found: &api::FinalizationChanges) -> Finding {
 fn open_hosts(names: &[String]) -> Finding {
     const ID: CheckId = CheckId::HostPortsRestricted;
     let good =
-        "no host lets every meshed client reach other ports through the mesh port".to_owned();
+        "no host that needs the mesh port lets every meshed client past its firewall".to_owned();
     let bad = format!(
-        "{}: through TCP 4743, any meshed client reaches ports that a firewall closes; select these hosts with an Allow AuthorizationPolicy, or use the application's ports (see docs/guides/network-policies.md)",
+        "{}: these hosts need TCP 4743, through which any meshed client reaches ports that a \
+         firewall closes; select them with an Allow AuthorizationPolicy, or see why they need it \
+         in docs/guides/network-policies.md",
         list_names(names)
     );
     Finding::new(ID, names.is_empty(), good, bad).or_warning()

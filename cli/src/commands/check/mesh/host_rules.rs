@@ -49,7 +49,7 @@ fn explain(fault: RedirectionFault) -> &'static str {
             "connections are redirected with NAT, so the firewall's rules for the application's ports do not apply; restrict them with strict mTLS or an authorization policy, and add `--interception redirect` to /etc/maille/init.conf"
         }
         RedirectionFault::Stopped => {
-            "the rules were removed, or their watcher has stopped; run `systemctl restart maille-init`, or to do without redirection, stop maille-init-watch and restart the proxy"
+            "the rules were removed, or their watcher has stopped; run `systemctl restart maille-init`, or to do without redirection, run `maille-init --remove`, stop maille-init-watch and restart the proxy"
         }
         RedirectionFault::Restored => {
             "the rules were lost within the last hour and have been restored; no policy applied in between, so make the firewall flush only its own rules"

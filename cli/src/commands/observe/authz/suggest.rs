@@ -21,7 +21,7 @@ pub(super) async fn run(args: &AuthzSuggest, cluster: &Cluster, printer: Printer
         ..traffic::decisions_request(args.time_window)
     };
     request.push_group_by(Dimension::Operation);
-    let response = traffic::fetch(cluster, &request, printer).await?;
+    let mut response = traffic::fetch(cluster, &request, printer).await?;
     if let Some(controller) = response.silent_controllers.first() {
         let message = format!(
             "cannot suggest policies: {controller} did not respond, so some traffic is missing"
@@ -29,6 +29,11 @@ pub(super) async fn run(args: &AuthzSuggest, cluster: &Cluster, printer: Printer
         return Err(
             Failure::new(Exit::Unreachable, message).hint("try again when `maille check` passes")
         );
+    }
+    if std::mem::take(&mut response.has_hidden_paths) && !args.ports_only {
+        let message = format!("cannot suggest policies: {}", traffic::HIDDEN_PATHS);
+        let remedy = "pass --ports-only, or ask for that permission";
+        return Err(Failure::new(Exit::Denied, message).hint(remedy));
     }
     let workloads = traffic::workloads(cluster, &namespace).await?.workloads;
     let suggestion = suggest(args, &response.rows, &workloads);

@@ -89,13 +89,12 @@ pub fn init(
     check_unused(secrets)?;
     check_unused(&admin.directory)?;
     validate_admin_name(&admin.name)?;
-    let source = kek_source.map(ClusterSecrets::load).transpose()?;
-    let kek = source
-        .as_ref()
-        .map_or_else(|| Kek::new(*new_kek()), |it| it.kek().clone());
+    let reused = kek_source.map(super::secrets::load_keks).transpose()?;
+    let mut reused = reused.into_iter().flatten();
+    let kek = reused.next().unwrap_or_else(|| Kek::new(*new_kek()));
     let current = new_secrets(trust_domain, kek.bytes())?;
     // If the old cluster was lost during a rotation, its snapshot may need either key.
-    let second = source.as_ref().and_then(|it| it.keks().get(1).cloned());
+    let second = reused.next();
     let next = second
         .map(|kek| ClusterSecrets::generate(&current.cluster_id, trust_domain, kek)?.to_next());
     let generated = StoredSecrets {

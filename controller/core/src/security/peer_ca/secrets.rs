@@ -81,10 +81,8 @@ impl ClusterSecrets {
             pki::parse_pem(&read(&roots_path)?).map_err(|error| corrupt(&roots_path, error))?;
         let mut key_path = directory.join(names::CA_KEY);
         let mut key = read_secret(&key_path)?;
-        let kek_path = directory.join(names::KEK);
-        let mut keks = vec![parse_kek(&kek_path, &read_secret(&kek_path)?)?];
+        let keks = read_keks(directory, next.as_ref())?;
         if let Some(next) = next {
-            keks.push(parse_kek(&next_path, &next.key_encryption_key)?);
             let added = pki::parse_pem(&next.peer_ca_certificate);
             let added = added.map_err(|error| corrupt(&next_path, error))?;
             if next.active {
@@ -192,6 +190,22 @@ impl ClusterSecrets {
         let purpose = CertificatePurpose::Leaf;
         pki::issue(names, purpose, validity, key, &self.roots[0], &self.key)
     }
+}
+
+/// Loads only the key-encryption keys, which are all that a purge of the package keeps.
+pub(super) fn load_keks(directory: &Path) -> Result<Vec<Kek>, SecretsError> {
+    read_keks(directory, read_next(directory)?.as_ref())
+}
+
+/// Returns the key of the file `kek`, followed by that of an unfinished rotation.
+fn read_keks(directory: &Path, next: Option<&NextSecrets>) -> Result<Vec<Kek>, SecretsError> {
+    let path = directory.join(names::KEK);
+    let mut keks = vec![parse_kek(&path, &read_secret(&path)?)?];
+    if let Some(next) = next {
+        let path = directory.join(names::NEXT);
+        keks.push(parse_kek(&path, &next.key_encryption_key)?);
+    }
+    Ok(keks)
 }
 
 fn parse_kek(path: &Path, bytes: &[u8]) -> Result<Kek, SecretsError> {

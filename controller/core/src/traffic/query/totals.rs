@@ -50,6 +50,7 @@ impl TrafficTotals {
             .for_each(|point| self.add_point(point));
         let restarted = &mut self.response.restarted_controllers;
         restarted.extend(response.restarted_controllers);
+        self.response.has_hidden_paths |= response.has_hidden_paths;
         self.add_changes(response.changes);
     }
 
@@ -67,6 +68,10 @@ impl TrafficTotals {
 
     pub(in crate::traffic) fn add_restarted(&mut self, controller: String) {
         self.response.restarted_controllers.push(controller);
+    }
+
+    pub(super) fn note_hidden_path(&mut self) {
+        self.response.has_hidden_paths = true;
     }
 
     pub(super) fn add_counts(

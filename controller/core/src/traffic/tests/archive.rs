@@ -26,13 +26,14 @@ fn query(
         window_seconds,
         ..grouped_by(Granularity::Owner)
     };
-    let (log, visibility) = (TestLog::new(), Visibility::default());
+    let log = TestLog::new();
+    let access = TrafficAccess::all();
     let clock = Clock {
         now: now * 1_000,
         unix_now: now * 1_000,
         interval: 10_000,
     };
-    let query = Query::new(log.state.mesh(), &request, &visibility, clock, now);
+    let query = Query::new(log.state.mesh(), &request, &access, clock, now);
     let mut totals = TrafficTotals::new(&request, INTERVAL);
     for history in workload.histories(query.length(), live_tables) {
         query.add(history, &mut totals);

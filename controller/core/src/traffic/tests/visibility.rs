@@ -18,6 +18,7 @@ fn calls_to_vault(visible: &[&str], perspective: Perspective) -> Scenario {
         flow.backend = "vault/keys:80".to_owned();
         flow.route = "vault/keys#0".to_owned();
         flow.policy = "vault/keys".to_owned();
+        flow.operation = "GET /invite/swordfish".to_owned();
         flow.audit = "vault/keys".to_owned();
     }
     let histories = vec![
@@ -25,7 +26,7 @@ fn calls_to_vault(visible: &[&str], perspective: Perspective) -> Scenario {
         reporting(keys, 0..10, received, requests(7)),
     ];
     let mut scenario = Scenario::at(10, histories);
-    scenario.visibility = Visibility(visible.iter().map(ToString::to_string).collect());
+    scenario.access.traffic = Visibility(visible.iter().map(ToString::to_string).collect());
     scenario.request.set_perspective(perspective);
     scenario
 }
@@ -62,6 +63,23 @@ fn no_dimension_reveals_a_hidden_name() {
 }
 
 #[test]
+fn a_path_needs_the_permission_to_tap_one_end() {
+    for (tapped, expected) in [
+        ("shop", "GET /invite/swordfish"),
+        ("vault", "GET /invite/swordfish"),
+        ("mail", ""),
+    ] {
+        let mut scenario = calls_to_vault(&[], Perspective::Server);
+        scenario.access.paths = Visibility(vec![tapped.to_owned()]);
+        assert!(!scenario.run().has_hidden_paths);
+        scenario.request.push_group_by(Dimension::Operation);
+        let response = scenario.run();
+        assert_eq!(response.rows[0].flow.as_ref().unwrap().operation, expected);
+        assert_eq!(response.has_hidden_paths, expected.is_empty());
+    }
+}
+
+#[test]
 fn selector_cannot_probe_for_a_hidden_name() {
     for (namespace, kind, name) in [
         ("vault", "", ""),
@@ -81,7 +99,7 @@ fn selector_cannot_probe_for_a_hidden_name() {
                 let mut scenario = calls_to_vault(&[], perspective);
                 (scenario.request.to, scenario.request.either) = (to, either);
                 check(&scenario, &["web-1 > keys-1: 7 in 10 s"]);
-                scenario.visibility = Visibility(vec!["shop".to_owned()]);
+                scenario.access.traffic = Visibility(vec!["shop".to_owned()]);
                 check(&scenario, &[]);
             }
         }

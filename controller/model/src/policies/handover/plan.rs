@@ -204,8 +204,8 @@ struct StablePolicy<'a> {
 impl StablePolicy<'_> {
     /// Returns `false` if the change sets `routedBackends`, and so means to end the policy
     /// somewhere.
-    fn is_retained(&self) -> bool {
-        self.old.routed_backends() == self.new.routed_backends() || self.new.is_extended()
+    fn is_retained(&self, after: &Mesh) -> bool {
+        self.old.routed_backends() == self.new.routed_backends() || after.is_extended(&self.new)
     }
 }
 
@@ -238,7 +238,7 @@ impl<'a> Planner<'a> {
         for (ours, theirs, is_gained) in [(&new, &old, true), (&old, &new, false)] {
             for (service, assignment) in ours {
                 let is_shared = theirs.iter().any(|(_, other)| other == assignment);
-                if !is_shared && (is_gained || policy.is_retained()) {
+                if !is_shared && (is_gained || policy.is_retained(self.after)) {
                     self.services.insert(service.clone());
                     self.assignments.insert(Assignment {
                         is_gained,
@@ -272,7 +272,8 @@ impl<'a> Planner<'a> {
                 let had = old.policies.covers(&policy.old, port);
                 let has = new.policies.covers(&policy.new, port);
                 let is_gained = has && !had && new.ports.contains(&port);
-                let is_lost = had && !has && old.ports.contains(&port) && policy.is_retained();
+                let is_lost =
+                    had && !has && old.ports.contains(&port) && policy.is_retained(self.after);
                 if is_gained && new.has_sidecar {
                     self.withheld.insert(WorkloadPort {
                         workload: name.name.clone(),

@@ -13,12 +13,9 @@ fn scan_extended_services(mesh: &Mesh, policy: &ServerPolicy<'_>) -> BTreeSet<Se
         .service_exports()
         .keys()
         .map(|name| ObjectKey::new(Kind::ServiceExport, name.clone()));
-    let objects = mesh
-        .routes()
-        .chain(exports)
-        .filter(|_| policy.is_extended());
+    let objects = mesh.routes().chain(exports);
     let hops = objects.flat_map(|via| mesh.hops_of(&via));
-    hops.filter(|hop| mesh.can_extend(policy, hop))
+    hops.filter(|hop| mesh.is_extended(policy) && mesh.can_extend(policy, hop))
         .map(|hop: Hop| hop.backend)
         .collect()
 }

@@ -66,7 +66,12 @@ impl<'a> RuleRequests<'a> {
 
     /// Returns whether the rule matches every request.
     pub(crate) fn is_catch_all(&self) -> bool {
-        !self.is_conditional && self.targets.contains(&RequestTarget::default())
+        !self.is_conditional && self.has_every_target()
+    }
+
+    /// Returns whether it has every path and method, at least for some headers.
+    pub fn has_every_target(&self) -> bool {
+        self.targets.contains(&RequestTarget::default())
     }
 
     /// Returns the path of each match, which is `None` for every path.

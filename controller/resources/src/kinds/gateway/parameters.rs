@@ -77,7 +77,8 @@ pub struct GatewayParametersSpec {
     /// The type of the Gateway's Kubernetes Service. Default: `LoadBalancer`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub service_type: GatewayServiceType,
-    /// The policy of that Service. `Local` preserves the client's address. Default: `Cluster`.
+    /// The policy of that Service. `Local` preserves the client's address. Default: `Local` for a
+    /// new `LoadBalancer`, the current value for an existing one, and `Cluster` for a `NodePort`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub external_traffic_policy: Option<ExternalTrafficPolicy>,
     /// Whether that Service has both IP families. Default: `SingleStack`.

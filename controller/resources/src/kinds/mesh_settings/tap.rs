@@ -27,7 +27,7 @@ pub struct TapSettings {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("format" = StringFormat::HeaderName))]
     pub headers: Vec<String>,
-    /// Query parameters whose values are shown. Names are case-sensitive.
+    /// Query parameters whose values are shown, also in the access log. Names are case-sensitive.
     #[serde(default, skip_serializing_if = "is_default")]
     pub query_parameters: Vec<String>,
 }

@@ -70,8 +70,10 @@ pub struct Rule {
     /// Timeouts. `0s` disables a timeout. Default: see TrafficPolicy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub timeouts: Option<Timeouts>,
-    /// Retries connection errors, per-attempt timeouts and the listed statuses, for every method.
-    /// Replaces `attempts`, `on` and `backoff` of a TrafficPolicy. Default: see TrafficPolicy.
+    /// Retries connection errors, per-attempt timeouts and the listed statuses. A POST or PATCH
+    /// that may have been processed is retried only if its match has that `method`, or the route
+    /// has the label `maille.dev/retry-methods: all`. Replaces `attempts`, `on` and `backoff` of a
+    /// TrafficPolicy. Default: see TrafficPolicy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retry: Option<RouteRetry>,
     /// Sends the requests of a session to the same endpoint, regardless of backend weights.

@@ -2,11 +2,31 @@
 
 use super::{ObjectValidator, items};
 use crate::kinds::Failover;
+use crate::kinds::fields::retry_methods::{RETRY_METHODS_LABEL, RetryMethods};
 use crate::kinds::{
     Duration, TrafficPolicySpec,
     mesh_settings::Defaults,
     traffic_policy::{Balancer, Ejection, Retries},
 };
+use crate::{AnyObject, kinds::Kind};
+
+/// Checks the label that chooses the retried methods, on an object of any kind.
+pub(super) fn check_retry_methods(object: &AnyObject, validator: &mut ObjectValidator<'_>) {
+    let metadata = object.metadata();
+    if !metadata.labels.contains_key(RETRY_METHODS_LABEL) {
+        return;
+    }
+    let kinds = [Kind::HttpRoute, Kind::TrafficPolicy, Kind::MeshSettings];
+    if !kinds.contains(&object.kind()) {
+        let message = format!(
+            "`{RETRY_METHODS_LABEL}` has no effect here; label the HTTPRoute or the TrafficPolicy"
+        );
+        validator.warning("metadata.labels", message);
+    } else if RetryMethods::of(metadata).is_none() {
+        let message = format!("`{RETRY_METHODS_LABEL}` must be `idempotent` or `all`");
+        validator.error("metadata.labels", message);
+    }
+}
 
 pub(super) fn check(spec: &TrafficPolicySpec, validator: &mut ObjectValidator<'_>) {
     let settings = Defaults {

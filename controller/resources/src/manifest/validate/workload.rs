@@ -1,10 +1,16 @@
 //! Cross-field validation of `Workload`.
 
 use super::{ObjectValidator, items};
-use crate::kinds::WorkloadSpec;
-use crate::kinds::workload::split_scope_entry;
+use crate::kinds::workload::{PLAINTEXT_FALLBACK_LABEL, split_scope_entry};
+use crate::kinds::{Object, WorkloadSpec};
 
-pub(super) fn check(spec: &WorkloadSpec, validator: &mut ObjectValidator<'_>) {
+pub(super) fn check(workload: &Object<WorkloadSpec>, validator: &mut ObjectValidator<'_>) {
+    let fallback = workload.metadata.labels.get(PLAINTEXT_FALLBACK_LABEL);
+    if fallback.is_some_and(|value| value.parse::<bool>().is_err()) {
+        let message = format!("`{PLAINTEXT_FALLBACK_LABEL}` must be \"true\" or \"false\"");
+        validator.error("metadata.labels", message);
+    }
+    let spec = &workload.spec;
     let ports = || items("spec", "ports", &spec.ports);
     validator.reject_duplicates(ports().map(|(at, port)| (at + ".port", port.port)), "port");
     let names = ports().map(|(at, port)| (at + ".name", &port.name));

@@ -275,7 +275,7 @@ fn with_ambiguity(matches: Rule, is_ambiguous: Rule, mode: Interpretations) -> R
     }
 }
 
-fn header_matches(name: &str, matcher: StringMatcher) -> Rule {
+pub(super) fn header_matches(name: &str, matcher: StringMatcher) -> Rule {
     header_rule(name, HeaderMatchSpecifier::StringMatch(matcher))
 }
 

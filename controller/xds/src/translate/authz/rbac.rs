@@ -174,6 +174,13 @@ pub(crate) fn path_policy(pattern: &str) -> Policy {
     rbac_policy(path_rule(regex_matcher(pattern)), vec![any_peer()])
 }
 
+/// Builds a policy for all requests in which any of some headers matches a regular expression.
+pub(crate) fn header_policy(names: &[&str], pattern: &str) -> Policy {
+    let matches = |name: &&str| conditions::header_matches(name, regex_matcher(pattern));
+    let rules = permission_set(names.iter().map(matches).collect());
+    rbac_policy(permission::Rule::OrRules(rules), vec![any_peer()])
+}
+
 /// Denies a path without a leading `/` on a gRPC server with rules. Before 1.79.3, grpc-go serves
 /// it, but no rule's path matches it.
 fn deny_relative_paths(

@@ -67,7 +67,7 @@ impl<'a> WorkloadRules<'a> {
         let mut policies: Vec<AppliedPolicy<'a>> = applied.collect();
         policies.sort_by_key(|policy| policy.spec.action != Action::Deny);
         let settings = mesh.settings().map(|entry| &entry.object.spec);
-        let default = settings.map(|settings| settings.default_authorization);
+        let default = settings.and_then(|settings| settings.default_authorization);
         Self {
             mesh,
             policies,
@@ -211,7 +211,17 @@ impl AppliedPolicy<'_> {
         } else {
             &rule.from
         };
-        let from: Vec<_> = from.iter().map(|it| with_all_names(mesh, it)).collect();
+        let mut plaintext = Vec::new();
+        for source in from {
+            if let Some(source) = mesh.plaintext_source(self.spec, source)
+                && !from.contains(&source)
+                && !plaintext.contains(&source)
+            {
+                plaintext.push(source);
+            }
+        }
+        let from = from.iter().chain(&plaintext);
+        let from: Vec<_> = from.map(|it| with_all_names(mesh, it)).collect();
         let from: Vec<_> = from.iter().filter_map(|it| resolve(it)).collect();
         let to = if rule.to.is_empty() {
             &any_operation[..]

@@ -24,10 +24,9 @@ const COMMON_FIELDS: [(&str, &str); 6] = [
     ("bytes_out", "%BYTES_SENT%"),
     ("duration_ms", "%DURATION%"),
 ];
-const HTTP_FIELDS: [(&str, &str); 12] = [
+const HTTP_FIELDS: [(&str, &str); 11] = [
     ("protocol", "%PROTOCOL%"),
     ("method", "%REQ(:METHOD)%"),
-    ("path", "%REQ(:PATH)%"),
     ("host", "%REQ(:AUTHORITY)%"),
     // `RESPONSE_CODE` is 0 if there was no response.
     ("status", "%TYPED_CEL(response.code)%"),
@@ -73,15 +72,26 @@ pub(super) struct AccessLogBuilder {
 }
 
 impl AccessLogBuilder {
-    /// Builds the log of HTTP requests.
-    pub(super) fn requests(&self) -> Vec<AccessLog> {
-        let request = format!("%REQ(:METHOD)% {} %PROTOCOL%", quoted("request.path"));
+    /// Builds the log of HTTP requests. A query shows only the values of the `visible` parameters,
+    /// or all values if there is no such list.
+    pub(super) fn requests(&self, visible: Option<&[String]>) -> Vec<AccessLog> {
+        let url = |attribute: &str| match visible {
+            Some(names) => redact_query(attribute, names),
+            None => attribute.to_owned(),
+        };
+        let path = match visible {
+            Some(_) => format!("%CEL({})%", url("request.path")),
+            None => "%REQ(:PATH)%".to_owned(),
+        };
+        let mut fields = HTTP_FIELDS.to_vec();
+        fields.push(("path", &path));
+        let request = format!("%REQ(:METHOD)% {} %PROTOCOL%", quoted(&url("request.path")));
         let suffix = format!(
             "%CEL(response.code)% %BYTES_SENT% \"{}\" \"{}\"",
-            quoted("request.headers['referer']"),
+            quoted(&url("request.headers['referer']")),
             quoted("request.headers['user-agent']")
         );
-        self.build(&HTTP_FIELDS, &request, &suffix)
+        self.build(&fields, &request, &suffix)
     }
 
     /// Builds the log of opaque connections.
@@ -141,6 +151,33 @@ fn cel_formatter() -> TypedExtensionConfig {
         }),
     };
     extension("envoy.formatter.cel", pack(&config))
+}
+
+/// Returns an expression for a URL whose query has only the `visible` parameters, followed by `*`.
+/// Envoy's CEL has no loops, so it cannot keep the names of the others, as the native proxy does.
+fn redact_query(url: &str, visible: &[String]) -> String {
+    let mut parts = vec![format!("{url}.split('?')[0]"), "'?'".to_owned()];
+    // Every parameter then follows an ampersand.
+    let parameters = format!("{url}.replace('?', '&', 1)");
+    for name in visible {
+        let name = literal(name);
+        // Some servers also separate parameters by `;`.
+        let value = format!("{parameters}.split('&{name}=')[1].split('&')[0].split(';')[0]");
+        parts.push(format!(
+            "{parameters}.contains('&{name}=') ? ['{name}=', {value}, '&'].join() : ''"
+        ));
+    }
+    let parts = parts.join(", ");
+    format!("({url}.contains('?') ? [{parts}, '*'].join() : {url})")
+}
+
+/// Escapes a name, so that it can end neither a CEL string nor a command of Envoy's log format.
+fn literal(name: &str) -> String {
+    let escape = |c: char| match c {
+        'a'..='z' | 'A'..='Z' | '0'..='9' | '_' | '-' => c.to_string(),
+        _ => format!("\\U{:08x}", u32::from(c)),
+    };
+    name.chars().map(escape).collect()
 }
 
 /// Escapes a client-supplied attribute for use in quotes. Envoy would log it verbatim.

@@ -21,6 +21,10 @@ use crate::scope::Dialect;
 use crate::translate::TranslatedResource;
 use crate::translate::authz::rbac;
 use crate::translate::messages::{extension, pack};
+use crate::translate::route::connection_auth::{
+    LOGIN_HEADERS, LOGIN_PATTERN, REJECTION_NAME, rejects_logins,
+};
+use crate::translate::workload::protocols;
 use controller_model::{Mesh, Name};
 
 /// Returns the names of a port's deny and allow filters.
@@ -49,12 +53,24 @@ pub(super) fn translate(
     authorization: &AuthzName,
 ) -> Option<TranslatedResource> {
     let (workload, port) = (&authorization.workload, authorization.port);
-    envoy_instance(mesh, workload)?.port(port)?;
+    let instance = envoy_instance(mesh, workload)?;
+    instance.port(port)?;
     let mut enforced = rbac::enforced_rules(mesh, authorization, Dialect::Envoy);
-    if authorization.is_http && authorization.is_deny && paths::is_needed(mesh, workload, port) {
-        let rules = enforced.get_or_insert_default();
-        rules.set_action(Action::Deny);
-        rules.policies.extend([paths::deny_unnormalized()]);
+    if authorization.is_http && authorization.is_deny {
+        let mut denials = Vec::new();
+        if paths::is_needed(mesh, workload, port) {
+            denials.push(paths::deny_unnormalized());
+        }
+        let protocol = *protocols(Some(instance), mesh.workload(workload)).get(&port)?;
+        if rejects_logins(mesh, protocol) {
+            let logins = rbac::header_policy(&LOGIN_HEADERS, LOGIN_PATTERN);
+            denials.push((REJECTION_NAME.to_owned(), logins));
+        }
+        if !denials.is_empty() {
+            let rules = enforced.get_or_insert_default();
+            rules.set_action(Action::Deny);
+            rules.policies.extend(denials);
+        }
     }
     let shadow = rbac::shadow_rules(mesh, authorization);
     let config = extension(&name, rbac_filter(authorization.is_http, enforced, shadow));

@@ -28,6 +28,7 @@ use xds_api::maille::v1::Protocol;
 
 use super::endpoints::mtls_match;
 use super::http::http2_options;
+use super::origination::unmeshed_socket;
 use super::tls::{raw_buffer, upstream};
 use super::{
     BLACKHOLE, COLLECTOR_SUFFIX, GRPC_CHECK_SUFFIX, HTTP_CHECK_SUFFIX, OPAQUE_ALPN, OPAQUE_SUFFIX,
@@ -261,7 +262,12 @@ fn eds_cluster_config(
             TransportSocketMatch {
                 name: "clear".to_owned(),
                 r#match: Some(Struct::default()),
-                transport_socket: Some(raw_buffer()),
+                // An opaque connection may carry the application's own TLS.
+                transport_socket: Some(if opaque {
+                    raw_buffer()
+                } else {
+                    unmeshed_socket(mesh, port)
+                }),
             },
         ],
         typed_extension_protocol_options: if opaque {
@@ -297,10 +303,20 @@ fn local_application(
         Protocol::Detect | Protocol::Http => Some(downstream_protocol()),
         Protocol::Tcp | Protocol::Tls => None,
     };
+    let destination = if application.is_plaintext {
+        Cluster {
+            lb_policy: LbPolicy::ClusterProvided as i32,
+            ..base_cluster(&name, DiscoveryType::OriginalDst)
+        }
+    } else {
+        Cluster {
+            load_assignment: Some(single_endpoint(&name, address)),
+            ..base_cluster(&name, DiscoveryType::Static)
+        }
+    };
     let cluster = Cluster {
-        load_assignment: Some(single_endpoint(&name, address)),
         typed_extension_protocol_options: options.map(protocol_options).unwrap_or_default(),
-        ..base_cluster(&name, DiscoveryType::Static)
+        ..destination
     };
     Some(TranslatedResource::leaf(name, &cluster))
 }

@@ -78,6 +78,7 @@ pub(super) fn outbound_filter(stat_prefix: &str, routes: &str, filters: Vec<Http
 /// Builds the inbound filter, which forwards authorized requests to the application with the peer's
 /// identity. For `modern`, see `inbound::translate`.
 pub(super) fn inbound_filter(
+    name: &str,
     cluster: &str,
     filters: Vec<HttpFilter>,
     access_log: Vec<AccessLog>,
@@ -100,8 +101,8 @@ pub(super) fn inbound_filter(
         request_headers_to_remove: removed,
         ..catch_all_route(action)
     };
-    let routes = RouteSpecifier::RouteConfig(route_configuration(cluster, vec![route]));
-    let mut manager = connection_manager(cluster, routes, filters);
+    let routes = RouteSpecifier::RouteConfig(route_configuration(name, vec![route]));
+    let mut manager = connection_manager(name, routes, filters);
     manager.forward_client_cert_details = ForwardClientCertDetails::SanitizeSet as i32;
     manager.set_current_client_cert_details = Some(SetCurrentClientCertDetails { uri: true });
     manager.early_header_mutation_extensions = extensions;

@@ -18,7 +18,7 @@ use super::linkerd::ClientIdHeader;
 use super::tls::{accept_allowed_peers, accept_trust_domain};
 use super::{
     BLACKHOLE, OPAQUE_ALPN, allowed_peers, application_cluster, authorization, chain,
-    envoy_instance, external_auth, headers, http, jwt, paths, rate_limit,
+    envoy_instance, external_auth, headers, http, jwt, paths, plaintext_cluster, rate_limit,
 };
 use crate::names::{
     self, AllowedPeersName, AuthFilterName, HeaderFilterName, JwtFilterName, PathFilterName,
@@ -29,7 +29,7 @@ use crate::translate::messages::uint32;
 use crate::translate::upstream::protocol::{may_be_http, may_be_opaque};
 use crate::translate::upstream::sni;
 use crate::translate::workload::declared::port_protocols;
-use crate::translate::workload::{access_log, mtls_mode, overrides, protocols};
+use crate::translate::workload::{access_log, logged_parameters, mtls_mode, overrides, protocols};
 use crate::translate::{ResourceRef, TranslatedResource};
 use controller_model::kinds::{AccessLog, MtlsMode, MtlsPort};
 use controller_model::{Mesh, Name};
@@ -56,6 +56,8 @@ struct InboundPort<'a> {
     /// Whether the port's HTTP chains get another name, so that Envoy closes their open streams. No
     /// other change closes them, and this one closes no stream that is still allowed.
     closes_streams: bool,
+    /// The cluster of the clients without mesh TLS.
+    plaintext_cluster: String,
     access_log: AccessLog,
     modern: bool,
 }
@@ -98,6 +100,7 @@ pub(super) fn translate(
             protocol,
             accepts_mesh_http: declared.get(&number).copied().is_none_or(may_be_http),
             closes_streams: rules.denies_everything(number),
+            plaintext_cluster: plaintext_cluster(mesh, instance, number),
             access_log,
             modern,
         })
@@ -194,7 +197,7 @@ impl InboundPort<'_> {
                 self.http_kind(),
                 alpns,
                 socket,
-                vec![self.http_filter(TLS_MESH)],
+                vec![self.http_filter(TLS_MESH, &self.cluster())],
             )
         });
         let opaque = may_be_opaque(self.protocol).then(|| {
@@ -227,7 +230,7 @@ impl InboundPort<'_> {
             chain(
                 self.http_kind(),
                 inspected,
-                vec![self.http_filter(TLS_NONE)],
+                vec![self.http_filter(TLS_NONE, &self.plaintext_cluster)],
             )
         });
         let opaque = may_be_opaque(self.protocol).then(|| {
@@ -236,7 +239,7 @@ impl InboundPort<'_> {
             let log = self.log(TLS_NONE);
             let filters = if allowed_peers::allows_plaintext(self.mesh, self.workload, self.number)
             {
-                self.tcp_filters(&self.cluster(), &self.cluster(), log.connections())
+                self.tcp_filters(&self.cluster(), &self.plaintext_cluster, log.connections())
             } else {
                 self.tcp_filters(DENIED_STAT_PREFIX, BLACKHOLE, log.denied())
             };
@@ -259,7 +262,7 @@ impl InboundPort<'_> {
 
     /// Builds the connection manager. It has the filters of all policies in advance, because a
     /// changed listener closes streams.
-    fn http_filter(&self, tls: &'static str) -> Filter {
+    fn http_filter(&self, tls: &'static str, cluster: &str) -> Filter {
         let names = self.filter_names();
         // The rules need the normalized path and the token's claims.
         let mut filters = vec![
@@ -273,9 +276,16 @@ impl InboundPort<'_> {
             filters.extend(rate_limit::filters(self.workload, self.number));
         }
         filters.push(external_auth::http_filter(&names.auth));
-        let log = self.log(tls).requests();
+        let log = self.log(tls).requests(logged_parameters(self.mesh));
         let client_id = ClientIdHeader::new(self.mesh, self.workload, tls == TLS_MESH);
-        http::inbound_filter(&self.cluster(), filters, log, self.modern, client_id)
+        http::inbound_filter(
+            &self.cluster(),
+            cluster,
+            filters,
+            log,
+            self.modern,
+            client_id,
+        )
     }
 
     fn filter_names(&self) -> FilterNames {
@@ -339,6 +349,9 @@ fn links(mesh: &Mesh, ports: &[InboundPort]) -> Vec<ResourceRef> {
     let mut links = vec![(TypeUrl::Secret, names::roots_secret(mesh.original_domain()))];
     for port in ports {
         links.push((TypeUrl::Cluster, port.cluster().into()));
+        if port.plaintext_cluster != port.cluster() {
+            links.push((TypeUrl::Cluster, port.plaintext_cluster.as_str().into()));
+        }
         let mut rules = Vec::new();
         if port.accepts_mesh_http {
             rules.extend(authorization::names(port.workload, port.number, true));

@@ -440,13 +440,13 @@ fn authorization_rules_become_rbac_filters() {
     insta::assert_snapshot!("rules", text);
 }
 
-/// Like [`rules`], without the denials of plaintext and of unnormalized paths, which come from no
-/// rule of a policy.
+/// Like [`rules`], without the denials that come from no rule of a policy.
 fn policy_rules(log: &TestLog, variant: &str) -> [Option<Rbac>; 2] {
     let [mut enforced, shadow] = rules(log, variant);
     if let Some(rules) = &mut enforced {
         rules.policies.remove("strict/plaintext");
         rules.policies.remove("unnormalized/paths");
+        rules.policies.remove("connection-auth");
     }
     enforced.take_if(|rules| variant.ends_with("deny") && rules.policies.is_empty());
     [enforced, shadow]

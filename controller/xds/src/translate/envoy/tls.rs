@@ -45,6 +45,7 @@ pub(super) fn upstream(service: &Name, alpn: &[&str]) -> TransportSocket {
     let context = UpstreamTlsContext {
         common_tls_context: Some(common_context(peers, alpn)),
         auto_host_sni: true,
+        ..Default::default()
     };
     transport_socket(TLS_SOCKET, &context)
 }

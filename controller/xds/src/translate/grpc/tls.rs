@@ -25,6 +25,7 @@ pub(super) fn upstream(identities: BTreeSet<String>) -> TransportSocket {
     let context = UpstreamTlsContext {
         common_tls_context: Some(common_context(names)),
         auto_host_sni: true,
+        ..Default::default()
     };
     transport_socket(TLS_SOCKET, &context)
 }

@@ -34,7 +34,8 @@ pub(super) fn translate(
         external,
         slow_start: policy.balancer.slow_start.map(duration),
         affinity_timeout: policy.affinity_timeout.map(duration),
-        gateway_tls: tls.map(|tls| gateway_tls(mesh, tls)),
+        gateway_tls: tls.map(|tls| service_tls(mesh, tls)),
+        sidecars_originate_tls: mesh.sidecar_tls_policy(&port.service, port.port).is_some(),
         is_http2: matches!(
             protocol_of(mesh, port),
             Some(Protocol::Http2 | Protocol::Grpc)
@@ -45,7 +46,7 @@ pub(super) fn translate(
 }
 
 /// Translates a Service's TLS policy. An unusable one fails requests, even without verification.
-fn gateway_tls(mesh: &Mesh, policy: &BackendTlsPolicy) -> v1::TlsOrigination {
+pub(super) fn service_tls(mesh: &Mesh, policy: &BackendTlsPolicy) -> v1::TlsOrigination {
     let tls = OriginatedTls::new(mesh, policy);
     v1::TlsOrigination {
         skip_verification: tls.roots.is_some() && policy.spec.skips_verification(),

@@ -12,10 +12,13 @@ use crate::translate::messages::metadata;
 use crate::translate::rate_limits::WorkloadLimits;
 use crate::translate::workload::declared::exported_ports;
 use crate::translate::workload::declared::port_protocols;
-use crate::translate::workload::{access_log, identity, linkerd_domain, mtls_mode, overrides};
+use crate::translate::workload::{
+    access_log, identity, linkerd_domain, logged_parameters, mtls_mode, overrides,
+};
 use crate::translate::{TranslatedResource, WorkloadTracing};
 use controller_model::kinds::{AccessLog, MtlsMode, MtlsPort, WorkloadSpec};
 use controller_model::references::upstream_service;
+use controller_model::upgrade::{PLAINTEXT_BYPASS_LEVEL, TRAFFIC_DEFAULTS_LEVEL};
 use controller_model::{Mesh, Name};
 
 pub(super) fn translate(
@@ -68,6 +71,11 @@ pub(super) fn translate(
         },
         jwt: jwt(Some(port)),
     });
+    let log_format = access_log(mesh, workload, &labels);
+    let logged_parameters = match log_format {
+        AccessLog::None => None,
+        _ => logged_parameters(mesh),
+    };
     let mut inbound = Inbound {
         namespace: workload.namespace.clone(),
         workload: workload.name.clone(),
@@ -80,11 +88,13 @@ pub(super) fn translate(
         upstreams: spec
             .map(|spec| upstreams(workload, spec))
             .unwrap_or_default(),
-        access_log: match access_log(mesh, workload, &labels) {
+        access_log: match log_format {
             AccessLog::None => v1::AccessLog::None,
             AccessLog::Apache => v1::AccessLog::Apache,
             AccessLog::Json => v1::AccessLog::Json,
         } as i32,
+        hides_query_values: logged_parameters.is_some(),
+        logged_parameters: logged_parameters.unwrap_or_default().to_vec(),
         tracing: WorkloadTracing::new(mesh, workload).map(tracing_message),
         rate_limits: limits.into_policies(),
         default_jwt: jwt(None),
@@ -93,10 +103,12 @@ pub(super) fn translate(
         linkerd_identity_domain: linkerd_domain(mesh, workload)
             .unwrap_or_default()
             .to_owned(),
+        rejects_versionless_requests: mesh.level() >= TRAFFIC_DEFAULTS_LEVEL,
         accepts_on_application_ports: mesh.mtls_port() >= MtlsPort::PreferMesh,
         closed_on_mesh_port: instance
             .map(|instance| mesh.closed_on_mesh_port(instance).to_string())
             .unwrap_or_default(),
+        loopback_requires_mtls: mesh.level() >= PLAINTEXT_BYPASS_LEVEL,
     };
     if instance.is_some_and(|pod| mesh.is_between_modes(pod)) {
         inbound = without_policies(inbound);

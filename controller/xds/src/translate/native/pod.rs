@@ -43,6 +43,17 @@ pub(crate) fn unverified_host(
 pub(super) fn cluster(mesh: &Mesh, name: Arc<str>, port: &PodPort) -> Option<TranslatedResource> {
     let pod = PodTarget::new(mesh, port)?;
     let policy = pod.policy(mesh, port);
-    let (target, extras) = (pod.target(port), Destination::default());
-    Some(cluster::eds_cluster(name, &target, &policy, extras))
+    let service = pod.service.as_ref();
+    let tls = service.and_then(|port| mesh.sidecar_tls_policy(&port.service, port.port));
+    let extras = Destination {
+        gateway_tls: tls.map(|tls| cluster::service_tls(mesh, tls)),
+        sidecars_originate_tls: tls.is_some(),
+        ..Destination::default()
+    };
+    Some(cluster::eds_cluster(
+        name,
+        &pod.target(port),
+        &policy,
+        extras,
+    ))
 }

@@ -12,6 +12,7 @@ use xds_api::maille::v1;
 use crate::scope::Dialect;
 use crate::translate::messages::{duration, pack, uint32};
 use controller_model::kinds::Duration;
+use controller_model::kinds::fields::retry_methods::RetryMethods;
 use controller_model::kinds::route::http::{RouteRetry, Rule};
 use controller_model::kinds::traffic_policy::{Backoff, Retries, RetryOn};
 
@@ -67,12 +68,17 @@ pub(super) fn rule_retries(
 
 /// Builds the entry of `typed_per_filter_config` that completes a rule's `retry` and `timeouts` for
 /// the native proxy.
-pub(super) fn native_extension(dialect: Dialect, rule: &Rule) -> Option<(String, Any)> {
+pub(super) fn native_extension(
+    dialect: Dialect,
+    rule: &Rule,
+    methods: RetryMethods,
+) -> Option<(String, Any)> {
     let backoff = rule.retry.as_ref().and_then(|retry| retry.backoff);
     let extension = v1::RouteRetry {
         min_backoff_millis: backoff.map_or(0, Duration::as_millis),
         on_timeout: rule.retry.is_some(),
         timeout_covers_body: rule.backend_timeout().is_some(),
+        idempotent_only: methods == RetryMethods::Idempotent,
     };
     let is_needed = dialect == Dialect::Native && extension != v1::RouteRetry::default();
     is_needed.then(|| (NATIVE_EXTENSION.to_owned(), pack(&extension)))

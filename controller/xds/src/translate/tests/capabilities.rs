@@ -140,7 +140,13 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
         ],
         // `backend_timeout_covers_the_body` tests this.
         Feature::RetriedBodies => return None,
-        Feature::RouteRetries => [http_route(""), http_route("retry: {codes: [500]}, ")],
+        Feature::RouteRetries => {
+            let post = "matches: [{method: POST}], ";
+            [
+                http_route(post),
+                http_route(&format!("{post}retry: {{codes: [500]}}, ")),
+            ]
+        }
         Feature::SessionPersistence => [http_route(""), http_route("sessionPersistence: {}, ")],
         Feature::Redirects => {
             let rule =

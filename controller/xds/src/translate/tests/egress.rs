@@ -56,7 +56,7 @@ fn envoy_has_a_virtual_host_for_each_exact_host_with_its_policy() {
         let table: RouteConfiguration = mesh.get(Dialect::Envoy, TypeUrl::Route, name).unwrap();
         let names: Vec<&str> = table.virtual_hosts.iter().map(|it| &*it.name).collect();
         assert_eq!(names, ["api.test", "unlisted"]);
-        let Some(Action::Route(action)) = &table.virtual_hosts[0].routes[0].action else {
+        let Some(Action::Route(action)) = &own_routes(&table)[0].action else {
             panic!("the route does not forward");
         };
         let cluster = route_action::ClusterSpecifier::Cluster(format!("{PORT}@api.test"));

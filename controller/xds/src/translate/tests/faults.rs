@@ -24,7 +24,7 @@ fn put_policy(mesh: &mut CachedMesh, name: &str, mut spec: Value) {
 
 fn routes_of(mesh: &CachedMesh, dialect: Dialect) -> Vec<Route> {
     let table: RouteConfiguration = mesh.get(dialect, TypeUrl::Route, PORT).unwrap();
-    table.virtual_hosts[0].routes.clone()
+    own_routes(&table).to_vec()
 }
 
 fn faults_of<M: Message + Default>(route: &Route) -> Option<M> {

@@ -11,7 +11,7 @@ fn check(dialect: Dialect, extensions: &[&str], clusters: usize) {
     let mesh = log.state.mesh();
     let found = translate(dialect, mesh, TypeUrl::Route, &"shop/web:80".into(), None).unwrap();
     let decoded = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
-    let configs = &decoded.virtual_hosts[0].routes[0].typed_per_filter_config;
+    let configs = &own_routes(&decoded)[0].typed_per_filter_config;
     let names: Vec<&str> = configs.keys().map(String::as_str).collect();
     assert_eq!(names, extensions);
     let links = found.links.iter();

@@ -3,6 +3,7 @@
 use crate::names::ServicePortRef;
 use controller_model::Mesh;
 use controller_model::kinds::DEFAULT_AFFINITY_SECONDS;
+use controller_model::kinds::fields::retry_methods::RetryMethods;
 use controller_model::kinds::traffic_policy::{Algorithm, Balancer, Ejection, Limits, Retries};
 use controller_model::kinds::{Duration, SessionAffinity, TrafficPolicySpec};
 use controller_model::upgrade::BALANCING_LEVEL;
@@ -29,6 +30,8 @@ pub(crate) struct PortPolicy {
     /// Set if the balancer implements the Service's session affinity.
     pub(crate) affinity_timeout: Option<Duration>,
     pub(crate) retries: Option<Retries>,
+    /// The choice of the object that has `retries`.
+    pub(crate) retry_methods: RetryMethods,
     pub(crate) timeout: Option<Duration>,
     pub(crate) connect_timeout: Duration,
     /// Set if the native proxy's last attempt may outlast `connect_timeout`.
@@ -65,6 +68,7 @@ pub(crate) fn policy(mesh: &Mesh, port: &ServicePortRef) -> PortPolicy {
         // Keep a policy with zero attempts: without any policy, a sidecar retries some requests by
         // default.
         retries: configured.retries.or(defaults.retries),
+        retry_methods: retry_methods(mesh, port).unwrap_or_default(),
         timeout: configured.timeout.or(defaults.timeout),
         connect_timeout: connect_timeout.unwrap_or(CONNECT_TIMEOUT),
         last_connect_timeout: connect_timeout.is_none().then_some(LAST_CONNECT_TIMEOUT),
@@ -80,6 +84,17 @@ pub fn default_algorithm(mesh: &Mesh) -> Algorithm {
     } else {
         Algorithm::default()
     }
+}
+
+/// Reads the label of the object that supplies a port's retries.
+fn retry_methods(mesh: &Mesh, port: &ServicePortRef) -> Option<RetryMethods> {
+    let metadata = match mesh.traffic_policy(&port.service, port.port) {
+        Some((name, spec)) if spec.retries.is_some() => {
+            &mesh.traffic_policies().get(name)?.object.metadata
+        }
+        _ => &mesh.settings()?.object.metadata,
+    };
+    RetryMethods::of(metadata)
 }
 
 /// Returns the timeout of `sessionAffinity: ClientIP`, which pins a client address to an endpoint.

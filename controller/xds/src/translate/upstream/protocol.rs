@@ -6,10 +6,14 @@ use crate::names::ServicePortRef;
 use controller_model::Mesh;
 use controller_model::kinds::AppProtocol;
 
-/// Returns a port's protocol, or `None` if the port does not exist.
+/// Returns a port's protocol as clients treat it, or `None` if the port does not exist.
 pub(crate) fn protocol_of(mesh: &Mesh, port: &ServicePortRef) -> Option<Protocol> {
-    let port = mesh.service_port(&port.service, port.port)?;
-    Some(protocol(port.app_protocol))
+    let declared = protocol(mesh.service_port(&port.service, port.port)?.app_protocol);
+    // A client may leave the TLS to the policy, so its requests must not pass as opaque bytes.
+    if declared == Protocol::Tls && mesh.sidecar_tls_policy(&port.service, port.port).is_some() {
+        return Some(Protocol::Detect);
+    }
+    Some(declared)
 }
 
 /// Converts a declared `appProtocol` to the native dialect's protocol.

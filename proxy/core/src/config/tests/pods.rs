@@ -1,7 +1,7 @@
 //! Tests of the configuration that the injector writes for a pod.
 
 use super::check;
-use crate::config::Config;
+use crate::config::{Config, ProxyConfig};
 
 /// A pod's configuration after Kubernetes has substituted its values.
 const POD: &str = "
@@ -26,6 +26,25 @@ fn pod_config_round_trips() {
     assert_eq!(config.to_yaml(), reparsed.to_yaml());
     assert_eq!(config.pod, reparsed.pod);
     assert_eq!(config.probes, reparsed.probes);
+}
+
+#[test]
+fn public_settings_omit_the_secrets_of_hooks() {
+    let secret = xds_api::hooks::new_secret();
+    let http = format!("{{port: 8080, headers: {{authorization: '{secret}'}}}}");
+    let text = format!("{POD}- {{container: web-{secret}, kind: pre-stop, http: {http}}}");
+    let config: ProxyConfig = text.parse().unwrap();
+    assert_eq!(config.to_yaml().matches(&secret).count(), 2);
+    let public = config.to_public_yaml();
+    assert!(public.contains("container: web\n"), "{public}");
+    assert!(!public.contains(&secret), "{public}");
+}
+
+#[test]
+fn only_a_sidecar_with_a_drain_delay_is_non_native() {
+    let check = |text: &str| text.parse::<Config>().unwrap().is_non_native_sidecar();
+    assert!(!check(POD));
+    assert!(check(&format!("{POD}drainDelay: 5s")));
 }
 
 #[test]

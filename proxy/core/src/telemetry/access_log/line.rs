@@ -1,7 +1,10 @@
-//! Access log line formats. Client input is escaped, so it cannot leave its field or line.
+//! Access log line formats. Client input is escaped, so it cannot leave its field or line. A query
+//! shows only the values of the `visible` parameters, if they are given.
 
 use crate::telemetry::record::{EndReason, Record, RecordDetails, RequestHead};
+use crate::telemetry::redact::redact_query;
 use serde::Serialize;
+use std::borrow::Cow;
 use std::io::Write;
 
 /// A buffer size that fits most lines.
@@ -28,8 +31,16 @@ impl JsonObject {
     }
 }
 
+fn redact<'a>(url: &'a str, visible: Option<&[String]>) -> Cow<'a, str> {
+    visible.map_or(Cow::Borrowed(url), |visible| redact_query(url, visible))
+}
+
 /// Formats a record as one JSON object.
-pub(super) fn json(record: &Record, details: &RecordDetails) -> Vec<u8> {
+pub(super) fn json(
+    record: &Record,
+    details: &RecordDetails,
+    visible: Option<&[String]>,
+) -> Vec<u8> {
     let (client, request) = (&record.client, details.head.as_ref());
     let request_field =
         |field: fn(&RequestHead) -> &Option<Box<str>>| request.and_then(|r| field(r).as_ref());
@@ -38,7 +49,8 @@ pub(super) fn json(record: &Record, details: &RecordDetails) -> Vec<u8> {
     line.put("service", &record.service);
     line.put("protocol", request.map_or("tcp", |r| r.protocol));
     line.put_optional("method", request.map(|r| &r.method));
-    line.put_optional("path", request_field(|r| &r.path));
+    let path = request_field(|r| &r.path);
+    line.put_optional("path", path.map(|path| redact(path, visible)));
     line.put_optional("host", request_field(|r| &r.host));
     line.put_optional("status", record.status.map(u16::from));
     line.put_optional("grpc_status", record.grpc_status);
@@ -65,7 +77,11 @@ pub(super) fn json(record: &Record, details: &RecordDetails) -> Vec<u8> {
 }
 
 /// Formats a record in Apache's combined log format, with the client's identity as the user.
-pub(super) fn apache(record: &Record, details: &RecordDetails) -> Vec<u8> {
+pub(super) fn apache(
+    record: &Record,
+    details: &RecordDetails,
+    visible: Option<&[String]>,
+) -> Vec<u8> {
     let (client, request) = (&record.client, details.head.as_ref());
     let mut line = Vec::with_capacity(LINE_CAPACITY);
     let peer = client.identity.as_deref().unwrap_or(MISSING);
@@ -80,7 +96,7 @@ pub(super) fn apache(record: &Record, details: &RecordDetails) -> Vec<u8> {
         Some(request) => {
             let path = request.path.as_deref().unwrap_or(MISSING);
             write!(line, "{} ", request.method).ok();
-            push_escaped(&mut line, path);
+            push_escaped(&mut line, &redact(path, visible));
             write!(line, " {}\" ", request.protocol).ok();
         }
         None => write!(line, "CONNECT {} TCP\" ", record.service).unwrap_or_default(),
@@ -90,12 +106,12 @@ pub(super) fn apache(record: &Record, details: &RecordDetails) -> Vec<u8> {
         None => line.extend(b"- "),
     }
     write!(line, "{}", details.sent.get()).ok();
-    for field in [
-        request.and_then(|r| r.referer.as_ref()),
-        request.and_then(|r| r.user_agent.as_ref()),
-    ] {
+    let referer = request.and_then(|r| r.referer.as_deref());
+    let referer = referer.map(|url| redact(url, visible));
+    let user_agent = request.and_then(|r| r.user_agent.as_deref());
+    for field in [referer.as_deref(), user_agent] {
         line.extend(b" \"");
-        push_escaped(&mut line, field.map_or(MISSING, |text| text));
+        push_escaped(&mut line, field.unwrap_or(MISSING));
         line.push(b'"');
     }
     line.push(b'\n');

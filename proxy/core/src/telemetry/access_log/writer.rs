@@ -7,7 +7,7 @@ use crate::telemetry::record::Record;
 use crate::util::supervise::Tasks;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
-use proxy_rules::snapshot::AccessLogFormat;
+use proxy_rules::snapshot::{AccessLogConfig, AccessLogFormat};
 use std::fmt::Debug;
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -93,11 +93,12 @@ impl AccessLog {
     }
 
     /// Enqueues the line of a completed record, which must have its details.
-    pub(crate) fn write_record(&self, record: &Record, format: AccessLogFormat) {
+    pub(crate) fn write_record(&self, record: &Record, config: &AccessLogConfig) {
         if let Some(details) = &record.details {
-            self.write(match format {
-                AccessLogFormat::Apache => line::apache(record, details),
-                AccessLogFormat::Json => line::json(record, details),
+            let visible = config.logged_parameters.as_deref();
+            self.write(match config.format {
+                AccessLogFormat::Apache => line::apache(record, details, visible),
+                AccessLogFormat::Json => line::json(record, details, visible),
             });
         }
     }

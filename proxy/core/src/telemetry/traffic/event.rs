@@ -2,11 +2,10 @@
 
 use super::flow::{FlowKey, text};
 use crate::telemetry::record::{Outcome, Record, RecordDetails, RequestHead, header_text};
+use crate::telemetry::redact::redact_query;
 use xds_api::maille::v1::tap_event::Header;
 use xds_api::maille::v1::{ProxyTap, TapEvent};
 
-/// The replacement of a hidden query value.
-const HIDDEN: &str = "*";
 /// Browsers send about twenty headers.
 const MAX_HEADERS: usize = 40;
 /// The length at which names and values are cut.
@@ -66,46 +65,9 @@ fn headers(head: &RequestHead, visible: &[String]) -> Vec<Header> {
     headers.collect()
 }
 
-/// Hides the values in a query. A parameter without `=` may itself be a secret.
-fn redact_query(target: &str, visible: &[String]) -> String {
-    let Some((path, query)) = target.split_once('?') else {
-        return target.to_owned();
-    };
-    let is_visible = |name: &str| visible.iter().any(|visible| visible == name);
-    let redact = |parameter: &str| match parameter.split_once('=') {
-        // Some servers also separate parameters by `;`.
-        Some((name, value)) if is_visible(name) && !value.contains(';') => parameter.to_owned(),
-        // `=` alone is the padding of a Base64 value.
-        Some((name, value)) if !value.trim_end_matches('=').is_empty() => {
-            format!("{name}={HIDDEN}")
-        }
-        _ if is_visible(parameter.trim_end_matches('=')) => parameter.to_owned(),
-        _ => HIDDEN.to_owned(),
-    };
-    let parameters: Vec<String> = query.split('&').map(redact).collect();
-    format!("{path}?{}", parameters.join("&"))
-}
-
 fn truncate(text: &str, max_bytes: usize) -> String {
     if text.len() <= max_bytes {
         return text.to_owned();
     }
     format!("{}…", &text[..text.floor_char_boundary(max_bytes)])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn query_values_are_hidden_unless_allowed() {
-        let check = |target: &str, expected: &str| {
-            assert_eq!(redact_query(target, &["page".to_owned()]), expected);
-        };
-        check("/a", "/a");
-        check("/a?token=s3cret&page=2", "/a?token=*&page=2");
-        check("/a?s3cret", "/a?*");
-        check("/a?czNjcmV0cw==&page", "/a?*&page");
-        check("/a?page=2;token=s3cret", "/a?page=*");
-    }
 }

@@ -1,5 +1,5 @@
-//! Socket lookups with `sock_diag(7)`: the UID at the other end of a local connection, and the
-//! retransmissions, unacknowledged bytes and round-trip time of a connection.
+//! Socket lookups with `sock_diag(7)`: the UID at the other end of a local connection, the
+//! listeners, and the retransmissions, unacknowledged bytes and round-trip time of a connection.
 
 use parking_lot::Mutex;
 use rustix::io::Errno;
@@ -22,6 +22,7 @@ const IPPROTO_TCP: u8 = 6;
 /// The states of a just-accepted connection's client: ESTABLISHED, SYN_SENT, FIN_WAIT1 and
 /// FIN_WAIT2.
 const CLIENT_STATES: u32 = 1 << 1 | 1 << 2 | 1 << 4 | 1 << 5;
+const LISTEN_STATE: u32 = 1 << 10;
 /// The size of `struct nlmsghdr`.
 const HEADER_LEN: usize = 16;
 /// The size of `struct inet_diag_msg`.
@@ -54,6 +55,15 @@ pub struct SockDiag {
 struct NetlinkSocket {
     socket: OwnedFd,
     sequence: u32,
+}
+
+/// The sockets that a request asks for.
+#[derive(Debug, Clone, Copy)]
+enum Query {
+    /// One connection, with its `tcp_info`.
+    One,
+    /// All sockets in a mask of states.
+    All { states: u32 },
 }
 
 /// A socket as the kernel reports it.
@@ -120,8 +130,9 @@ impl SockDiag {
         };
         let mut candidates = Vec::new();
         for family in families {
-            candidates.extend(dump(*family, remote)?);
+            candidates.extend(dump(*family, CLIENT_STATES, remote.port())?);
         }
+        candidates.retain(|info| info.remote == remote);
         candidates.retain(|info| {
             info.inode != 0 && info.local.ip() == local.ip() && !is_accepted(info.local)
         });
@@ -150,6 +161,16 @@ pub fn min_round_trip(local: SocketAddr, remote: SocketAddr) -> Option<Duration>
     look_up(local, remote).ok()?.min_round_trip
 }
 
+/// Returns the addresses on which any process listens for TCP connections.
+pub fn listen_addresses() -> io::Result<Vec<SocketAddr>> {
+    let mut addresses = Vec::new();
+    for family in [AddressFamily::INET, AddressFamily::INET6] {
+        let listeners = dump(family, LISTEN_STATE, 0)?;
+        addresses.extend(listeners.iter().map(|info| canonical(info.local)));
+    }
+    Ok(addresses)
+}
+
 fn look_up(local: SocketAddr, remote: SocketAddr) -> io::Result<SocketInfo> {
     let mut netlink = NetlinkSocket {
         socket: open()?,
@@ -169,7 +190,7 @@ impl NetlinkSocket {
     /// Looks up one socket. The kernel responds during the send, so this never blocks.
     fn query(&mut self, local: SocketAddr, remote: SocketAddr) -> io::Result<Option<SocketInfo>> {
         self.sequence = self.sequence.wrapping_add(1);
-        let request = encode_request(family(remote), NLM_F_REQUEST, self.sequence, local, remote);
+        let request = encode_request(family(remote), Query::One, self.sequence, local, remote);
         send(&self.socket, &request)?;
         let mut buffer = [0; 2_048];
         loop {
@@ -193,14 +214,14 @@ impl NetlinkSocket {
     }
 }
 
-/// Lists a family's client sockets connected to `remote`. This scans the kernel's table, so use it
-/// rarely.
-fn dump(family: AddressFamily, remote: SocketAddr) -> io::Result<Vec<SocketInfo>> {
+/// Lists a family's sockets with these states and this remote port. For states other than LISTEN,
+/// this scans the kernel's table of connections, so use it rarely.
+fn dump(family: AddressFamily, states: u32, remote_port: u16) -> io::Result<Vec<SocketInfo>> {
     // Use a separate socket, so that a partly read dump cannot affect another query.
     let socket = open()?;
     let wildcard = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0);
-    let target = SocketAddr::new(wildcard.ip(), remote.port());
-    let request = encode_request(family, NLM_F_REQUEST | NLM_F_DUMP, 1, wildcard, target);
+    let target = SocketAddr::new(wildcard.ip(), remote_port);
+    let request = encode_request(family, Query::All { states }, 1, wildcard, target);
     send(&socket, &request)?;
     let mut found = Vec::new();
     let mut buffer = vec![0; RECV_BUFFER];
@@ -208,9 +229,7 @@ fn dump(family: AddressFamily, remote: SocketAddr) -> io::Result<Vec<SocketInfo>
         let (_, length) = recv(&socket, &mut buffer[..], RecvFlags::DONTWAIT)?;
         for (kind, _, body) in messages(&buffer[..length]) {
             match kind {
-                SOCK_DIAG_BY_FAMILY => {
-                    found.extend(parse_socket(body).filter(|info| info.remote == remote))
-                }
+                SOCK_DIAG_BY_FAMILY => found.extend(parse_socket(body)),
                 NLMSG_DONE => return Ok(found),
                 NLMSG_ERROR => return parse_error(body).map(|()| found),
                 _ => {}
@@ -245,16 +264,19 @@ fn canonical(address: SocketAddr) -> SocketAddr {
 /// Encodes `struct nlmsghdr`, followed by `struct inet_diag_req_v2`.
 fn encode_request(
     family: AddressFamily,
-    flags: u16,
+    query: Query,
     sequence: u32,
     local: SocketAddr,
     remote: SocketAddr,
 ) -> Vec<u8> {
     let mut body = Vec::with_capacity(HEADER_LEN + 56);
-    let extensions = u8::from(flags & NLM_F_DUMP == 0) << (INET_DIAG_INFO - 1);
+    let (flags, states, extensions) = match query {
+        Query::One => (NLM_F_REQUEST, CLIENT_STATES, 1 << (INET_DIAG_INFO - 1)),
+        Query::All { states } => (NLM_F_REQUEST | NLM_F_DUMP, states, 0),
+    };
     // Address family numbers are below 256.
     body.extend([family.as_raw().to_le_bytes()[0], IPPROTO_TCP, extensions, 0]);
-    body.extend(CLIENT_STATES.to_ne_bytes());
+    body.extend(states.to_ne_bytes());
     body.extend(local.port().to_be_bytes());
     body.extend(remote.port().to_be_bytes());
     body.extend(address_bytes(local.ip()));

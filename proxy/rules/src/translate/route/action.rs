@@ -111,6 +111,7 @@ fn retry(proto: envoy::RetryPolicy) -> Result<RetryPolicy, ValidationError> {
     )?;
     Ok(RetryPolicy {
         safe_only: false,
+        idempotent_only: false,
         on,
         statuses: codes.map(status).collect::<Result<_, _>>()?,
         max_retries: proto.num_retries.map_or(1, |number| number.value),
@@ -128,6 +129,7 @@ pub(super) fn extend_retry(policy: &mut RetryPolicy, any: Any) -> Result<(), Val
     let extension: RouteRetry = unpack(any)?;
     policy.backoff_min = Duration::from_millis(extension.min_backoff_millis);
     policy.on_timeout = extension.on_timeout;
+    policy.idempotent_only = extension.idempotent_only;
     policy.timeout_covers_body = extension.timeout_covers_body;
     Ok(())
 }

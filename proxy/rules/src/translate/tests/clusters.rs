@@ -30,6 +30,7 @@ fn translates_every_field() {
         slow_start: Some(seconds(30)),
         affinity_timeout: Some(seconds(60)),
         last_connect_timeout: Some(seconds(10)),
+        sidecars_originate_tls: false,
     });
     message.outlier_detection = Some(cds::OutlierDetection {
         consecutive_5xx: number(7),
@@ -62,7 +63,7 @@ fn translates_every_field() {
     assert!(found.is_http2);
     let times = [found.slow_start, found.affinity_timeout];
     assert_eq!(times.map(|it| it.unwrap().as_secs()), [30, 60]);
-    assert_eq!(found.gateway_tls.as_ref().unwrap().uris.len(), 1);
+    assert_eq!(found.backend_tls.as_ref().unwrap().uris.len(), 1);
     let outlier = found.outlier.as_ref().unwrap();
     assert_eq!(
         (outlier.consecutive_5xx, outlier.consecutive_gateway_failure),

@@ -128,6 +128,7 @@ fn translates_the_retry_extension() {
         timeout_covers_body: false,
         min_backoff_millis: 100,
         on_timeout: true,
+        idempotent_only: false,
     };
     let any = xds_api::google::protobuf::Any {
         type_url: <v1::RouteRetry as prost::Name>::type_url(),

@@ -16,6 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::DAEMON;
+use super::long_connections::{self, LongConnections};
 use super::shop::{SHOP, Shop, TIMEOUT, busybox};
 use crate::calls::getting_started::{NO_IDENTITY, identity, wait_for_responses};
 
@@ -47,10 +48,8 @@ async fn crash_and_uninstall(cluster: &mut Kubernetes) -> anyhow::Result<()> {
 }
 
 async fn enrol_and_close_plaintext(shop: &Shop<'_>) -> anyhow::Result<()> {
-    let mut early = TcpStream::connect(shop.address("idle", 8080).await?).await?;
-    early
-        .write_all(b"GET / HTTP/1.1\r\nhost: idle\r\n\r\n")
-        .await?;
+    let server = long_connections::serve(shop).await?;
+    let mut early = LongConnections::open(shop, server).await?;
     let mut clashing = server_pod("clashing");
     clashing["spec"]["securityContext"] = json!({"runAsUser": 2740});
     shop.cluster.apply_in(SHOP, vec![clashing]).await?;
@@ -68,16 +67,16 @@ async fn enrol_and_close_plaintext(shop: &Shop<'_>) -> anyhow::Result<()> {
     check
         .warns(
             "enrolment-complete",
-            &["shop/idle (plaintext connections: 1)"],
+            &["shop/db (plaintext connections: 2)"],
         )
         .await?;
-    shop.kubectl("annotate pod idle maille.dev/close-plaintext=true")
+    shop.kubectl("annotate pod db maille.dev/close-plaintext=true")
         .await?;
-    tokio::time::timeout(TIMEOUT, early.read_to_end(&mut Vec::new())).await??;
     check
-        .warns("enrolment-complete", &["shop/idle (can start before"])
-        .await
-        .map(drop)
+        .warns("enrolment-complete", &["shop/db (can start before"])
+        .await?;
+    ensure!(early.exchange().await.is_err(), "the connections stay open");
+    Ok(())
 }
 
 /// Probes pass and fail as without the mesh, and other requests from the node are still rejected.

@@ -11,7 +11,8 @@ use tokio::time::timeout;
 
 use super::shop::Shop;
 
-const PORT: u16 = 7000;
+/// The only permissive port, whose connections outlast an enrolment.
+pub(super) const PORT: u16 = 7000;
 const UPGRADE: &[u8] =
     b"GET /chat HTTP/1.1\r\nhost: db\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
 const UPGRADED: &[u8] =

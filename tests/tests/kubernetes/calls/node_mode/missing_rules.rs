@@ -1,5 +1,6 @@
 //! An enrolled pod without its rules: after a program has removed them, and after a reboot.
 
+use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use super::DAEMON;
 use super::shop::{SHOP, Shop, TIMEOUT, busybox};
 
 const POD: &str = "relay";
-const PORT: u16 = 7000;
+const PORT: u16 = 7001;
 /// A repair takes about a second, unless the machine is busy.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -55,13 +56,17 @@ impl<'a> Relay<'a> {
         let daemon = find_by_arguments(cluster, DAEMON).pop();
         let daemon = daemon.context("no daemon runs")?;
         shop.checker().passes("pods-enrolled").await?;
+        let closed = timeout(REPAIR_TIMEOUT, self.early[0].read_u8()).await;
+        let closed = closed.context("an early connection to a strict port stays open")?;
+        ensure!(closed.is_err(), "{closed:?}");
 
         let connections = self.connect_without_rules(daemon).await?;
         kill_process(daemon, Signal::CONT)?;
         self.check_closed(connections).await.context("lost rules")?;
+        let outbound = self.early[1].try_read(&mut [0]);
         ensure!(
-            echoes(&mut self.early[0]).await,
-            "an early connection was closed"
+            outbound.is_err_and(|error| error.kind() == ErrorKind::WouldBlock),
+            "an early outbound connection was closed"
         );
         shop.checker()
             .fails("node-rules-intact", &["shop/relay (at "])

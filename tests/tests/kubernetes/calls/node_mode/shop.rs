@@ -59,7 +59,9 @@ impl<'a> Shop<'a> {
         cluster.maille(&["check"]).await?;
         let settings = json!({
             "apiVersion": "maille.dev/v1alpha1", "kind": "MeshSettings", "metadata": {"name": "default"},
-            "spec": {"mtls": {"mode": "Strict"}},
+            "spec": {"mtls": {"mode": "Strict", "overrides": [
+                {"namespace": SHOP, "ports": [super::long_connections::PORT], "mode": "Permissive"},
+            ]}},
         });
         cluster.apply(&settings.to_string()).await?;
         let rate = short_or_full(50.0, 200.0);

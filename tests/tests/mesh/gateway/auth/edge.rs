@@ -168,7 +168,7 @@ pub(super) async fn check_public_rule(fixture: &Fixture) -> anyhow::Result<()> {
     let path = Path(&fixture.https, fixture.mesh.application("one"));
     let spec = json!({
         "targetRef": {"kind": "HTTPRoute", "name": "account"}, "backendRef": http_authorizer(),
-        "http": {"allowedResponseHeaders": ["X-User", "Authorization"]},
+        "http": {"path": "", "allowedResponseHeaders": ["X-User", "Authorization"]},
     });
     let account = http_route("account", &[prefix_rule("/account", "one")]);
     fixture.apply(&[account, policy(&spec)]).await?;

@@ -16,6 +16,12 @@ pub(super) async fn check_sidecar(mesh: &mut Mesh, authorizer: &Authorizer) -> a
     let mut spec = json!({"targetRef": {"name": "api"}, "backendRef": {"name": "api", "port": 80}});
     let error = mesh.cluster.apply(&policy(&spec)).await.err();
     ensure!(
+        format!("{error:?}").contains("set `checkPath`"),
+        "{error:?}"
+    );
+    spec["http"] = json!({"path": ""});
+    let error = mesh.cluster.apply(&policy(&spec)).await.err();
+    ensure!(
         format!("{error:?}").contains("its own authorizer"),
         "{error:?}"
     );

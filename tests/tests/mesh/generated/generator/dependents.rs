@@ -62,7 +62,11 @@ impl Generator {
             policy["spec"]["exempt"] = json!([]);
         }
         let per_user = json!({"key": "Claim", "claim": "uid", "requests": 1, "unit": "Hour"});
-        let spec = json!({"targetRef": target, "perKey": [per_user]});
+        let mut spec = json!({"targetRef": target, "perKey": [per_user]});
+        // The limit must not reach a backend that verifies no tokens.
+        if let Some(value) = tokens.get("routedBackends") {
+            spec["routedBackends"] = value.clone();
+        }
         self.add("shop", "RateLimitPolicy", "per-user", &spec);
     }
 
@@ -92,5 +96,5 @@ impl Generator {
 /// Returns whether a policy may apply to `old`, the server that has an Envoy.
 fn may_apply_to_envoy(spec: &Value) -> bool {
     let covers_namespace = spec["targetRef"].is_null() && spec["selector"].is_null();
-    covers_namespace || spec["routedBackends"] == "Enforce" || spec.to_string().contains(r#""old""#)
+    covers_namespace || spec.to_string().contains(r#""old""#)
 }

@@ -118,7 +118,7 @@ impl<'a> Model<'a> {
             }
             let service = text(&target["name"]);
             let most_specific = || self.attached(kind, &target["name"], &Value::Null)[0];
-            let is_extended = spec["routedBackends"] == "Enforce"
+            let is_extended = spec["routedBackends"] != "Exempt"
                 && ["web", "alias", "next", "old"]
                     .iter()
                     .filter(|it| workload_of(it) == workload_of(service))
@@ -134,27 +134,58 @@ impl<'a> Model<'a> {
     /// Returns the workloads to which routes may send the traffic of a Service.
     fn routed_from(&self, service: &str) -> impl Iterator<Item = &'a str> + use<'a> {
         let mut found = rules(&self.routes("shop", service));
+        found.extend(self.gateway_variants(service));
+        found
+            .into_iter()
+            .flat_map(|it| it.backends())
+            .map(workload_of)
+    }
+
+    /// Returns the gateway's rules that lead to a Service, and those for the same requests.
+    fn gateway_variants(&self, service: &str) -> Vec<Rule<'a>> {
+        let mut found = Vec::new();
         let outer = ["http", "tls", "tcp"].map(|it| rules(&self.routes("shop", it)));
         for outer in outer {
             let leading = outer.iter().filter(|it| it.backends().contains(&service));
             let leading: Vec<&Rule<'a>> = leading.collect();
             let is_variant = |rule: &&Rule<'a>| {
                 let own = rule.matches();
-                let is_conditional = own.iter().any(|it| it.needs_header || it.needs_query);
+                let has_condition = |it: &Match<'_>| it.needs_header || it.needs_query;
+                let is_conditional = own.iter().any(has_condition);
                 let target = |it: &Match<'a>| (it.kind, it.path.clone(), it.method);
                 leading.iter().any(|other| {
                     let is_related = std::ptr::eq(rule.route, other.route)
                         || (is_conditional && rule.route["kind"] == other.route["kind"]);
                     let targets: Vec<_> = other.matches().iter().map(target).collect();
-                    is_related && own.iter().any(|it| targets.contains(&target(it)))
+                    // A preview's policy does not extend to the rule that it refines.
+                    let is_preview = !is_conditional && other.matches().iter().any(has_condition);
+                    is_related && !is_preview && own.iter().any(|it| targets.contains(&target(it)))
                 })
             };
             found.extend(outer.iter().filter(is_variant));
         }
         found
-            .into_iter()
-            .flat_map(|it| it.backends())
-            .map(workload_of)
+    }
+
+    /// Returns the rules that take requests of a Service's rule, and so extend its policies.
+    fn rivals(&self, kind: &str, rule: &Rule<'a>) -> Vec<Rule<'a>> {
+        let service = text(&rule.route["spec"]["parentRefs"][0]["name"]);
+        let takes_requests = |other: &Rule<'a>| {
+            let is_same_route = std::ptr::eq(rule.route, other.route);
+            let takes = |own: &Match<'_>, theirs: &Match<'_>| {
+                if is_same_route {
+                    kind != "RateLimitPolicy" && has_same_target(own, theirs)
+                } else {
+                    may_contain(own, theirs)
+                }
+            };
+            let theirs = other.matches();
+            (rule.matches().iter()).any(|own| theirs.iter().any(|it| takes(own, it)))
+        };
+        let mut found = rules(&self.routes("shop", service));
+        found.retain(takes_requests);
+        found.extend(self.gateway_variants(service));
+        found
     }
 
     /// Returns the policies for the rules of Services' routes that lead to a workload.
@@ -173,13 +204,33 @@ impl<'a> Model<'a> {
                 found.extend(
                     all.iter()
                         .filter(is_targeted)
-                        .any(leads_here)
+                        .any(|it| leads_here(it) || self.rivals(kind, it).iter().any(leads_here))
                         .then_some((spec, *rule)),
                 );
             }
         }
         found
     }
+}
+
+fn has_same_target(first: &Match<'_>, second: &Match<'_>) -> bool {
+    first.kind == second.kind && first.path == second.path && first.method == second.method
+}
+
+/// Returns whether `inner` may match only some of the paths and methods that `outer` does.
+fn may_contain(outer: &Match<'_>, inner: &Match<'_>) -> bool {
+    let is_root = |it: &Match<'_>| it.kind == PathKind::Prefix && it.path.len() <= 1;
+    let has_path = match (outer.kind, inner.kind) {
+        _ if is_root(outer) || is_root(inner) => is_root(outer),
+        (PathKind::Expression, _) | (_, PathKind::Expression) => true,
+        (PathKind::Prefix, _) => {
+            let rest = inner.path.strip_prefix(outer.path.trim_end_matches('/'));
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        }
+        _ => outer.kind == inner.kind && outer.path == inner.path,
+    };
+    let methods = outer.method.zip(inner.method);
+    has_path && methods.is_none_or(|(ours, theirs)| ours == theirs)
 }
 
 /// Returns whether a server takes a request for one of a rule's.

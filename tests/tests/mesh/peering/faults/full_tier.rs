@@ -146,8 +146,11 @@ async fn no_request_fails_ten_seconds_after_a_fault_and_check_names_it() -> anyh
         "ejection": {"consecutiveErrors": 5},
         "retries": {"attempts": 2, "on": ["5xx", "unavailable"]},
     });
+    // An ejected replica's trial requests include POSTs, which are retried only on request.
+    let mut retrying: serde_json::Value = serde_json::from_str(&policy("web", &spec))?;
+    retrying["metadata"]["labels"] = json!({"maille.dev/retry-methods": "all"});
     for site in [&west, &east] {
-        site.apply(&[policy("web", &spec)]).await?;
+        site.apply(&[retrying.to_string()]).await?;
     }
     west.await_text("get serviceimports -n shop", "east.test 1/1")
         .await?;

@@ -63,7 +63,7 @@ pub(super) static POLICIES: [Policy; 7] = [
     },
     Policy {
         kind: "ExternalAuthPolicy",
-        spec: || json!({"backendRef": {"name": "auth", "port": 80}}),
+        spec: || json!({"backendRef": {"name": "auth", "port": 80}, "http": {"path": ""}}),
         targets: REQUESTS,
         allowance: 0,
     },
@@ -271,7 +271,7 @@ impl Cell {
         self.target.clients().contains(&Client::Sidecar)
     }
 
-    /// Returns whether `routedBackends: Enforce` closes the cell's gap.
+    /// Returns whether the policy extends to the backend of the cell's way.
     pub(super) fn is_extensible(&self) -> bool {
         let is_limit = self.policy.is_some_and(|it| it.kind == "RateLimitPolicy");
         let is_uncounted = is_limit && self.target == Rule && self.client == Client::Sidecar;

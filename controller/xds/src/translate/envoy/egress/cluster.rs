@@ -8,34 +8,25 @@ use xds_api::envoy::config::cluster::v3::Cluster;
 use xds_api::envoy::config::cluster::v3::cluster::{DiscoveryType, DnsLookupFamily, LbPolicy};
 use xds_api::envoy::config::core::v3::socket_address::PortSpecifier;
 use xds_api::envoy::config::core::v3::{
-    self as core, Address, DataSource, SocketAddress, TransportSocket, address, data_source,
+    self as core, Address, SocketAddress, TransportSocket, address,
 };
 use xds_api::envoy::config::endpoint::v3::lb_endpoint::HostIdentifier;
 use xds_api::envoy::config::endpoint::v3::{
     ClusterLoadAssignment, Endpoint, LbEndpoint, LocalityLbEndpoints,
 };
 use xds_api::envoy::extensions::network::dns_resolver::cares::v3::CaresDnsResolverConfig;
-use xds_api::envoy::extensions::transport_sockets::tls::v3::subject_alt_name_matcher::SanType;
-use xds_api::envoy::extensions::transport_sockets::tls::v3::tls_parameters::TlsProtocol;
-use xds_api::envoy::extensions::transport_sockets::tls::v3::{
-    CertificateValidationContext, CommonTlsContext, SubjectAltNameMatcher, TlsParameters,
-    UpstreamTlsContext,
-};
+use xds_api::envoy::extensions::transport_sockets::tls::v3::UpstreamTlsContext;
 use xds_api::envoy::extensions::upstreams::http::v3::HttpProtocolOptions;
 use xds_api::google::protobuf::{UInt32Value, UInt64Value};
-use xds_api::runtime::pem;
 
 use crate::names::ServicePortRef;
 use crate::translate::TranslatedResource;
 use crate::translate::envoy::cluster::{base_cluster, circuit_breakers, downstream_protocol};
-use crate::translate::envoy::{OPAQUE_SUFFIX, opaque_cluster};
-use crate::translate::messages::{
-    TLS_SOCKET, duration, exact_matcher, pack, proto_duration, transport_socket,
-};
+use crate::translate::envoy::{OPAQUE_SUFFIX, opaque_cluster, origination};
+use crate::translate::messages::{TLS_SOCKET, duration, pack, proto_duration, transport_socket};
 use crate::translate::upstream::external::{OriginatedTls, originated_tls, port_ref};
 use crate::translate::upstream::policy::policy;
 use controller_model::Mesh;
-use controller_model::kinds::backend_tls_policy::TrustedRoots;
 use controller_model::policies::egress::ExternalTarget;
 
 /// The original-destination cluster for requests to unlisted hosts.
@@ -43,8 +34,6 @@ pub(super) const HTTP_PASSTHROUGH: &str = "passthrough/http";
 /// The age at which a connection takes no new request. Envoy would otherwise keep using an address
 /// that the host has left.
 const MAX_CONNECTION_AGE: Duration = Duration::from_secs(10);
-/// The system's root certificates in Envoy's images, and on Debian, Ubuntu and Alpine.
-const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// Returns the name of the cluster for one host of a port. The port's own name stands for its first
 /// exact host.
@@ -152,45 +141,10 @@ fn endpoint(host: &str, port: u16, server_name: &str) -> LbEndpoint {
 
 /// Returns `None` if the policy is unusable.
 fn tls_socket(server_name: &str, tls: &OriginatedTls) -> Option<TransportSocket> {
-    let specifier = match tls.roots.as_ref()? {
-        TrustedRoots::System => data_source::Specifier::Filename(SYSTEM_ROOTS.to_owned()),
-        TrustedRoots::Pinned(roots) => {
-            let text: String = roots.iter().map(|root| pem::certificate(root)).collect();
-            data_source::Specifier::InlineBytes(text.into_bytes().into())
-        }
-    };
-    let validation = CertificateValidationContext {
-        trusted_ca: Some(DataSource {
-            specifier: Some(specifier),
-        }),
-        match_typed_subject_alt_names: accepted_names(server_name, tls),
-        ..Default::default()
-    };
-    let common = CommonTlsContext {
-        tls_params: Some(TlsParameters {
-            tls_minimum_protocol_version: TlsProtocol::TlSv12 as i32,
-            tls_maximum_protocol_version: TlsProtocol::TlSv13 as i32,
-        }),
-        validation_context: Some(validation),
-        ..Default::default()
-    };
     let context = UpstreamTlsContext {
-        common_tls_context: Some(common),
+        common_tls_context: Some(origination::common_context(server_name, tls)?),
         auto_host_sni: true,
+        ..Default::default()
     };
     Some(transport_socket(TLS_SOCKET, &context))
-}
-
-/// Returns the subject alternative names of which the certificate needs one.
-fn accepted_names(server_name: &str, tls: &OriginatedTls) -> Vec<SubjectAltNameMatcher> {
-    let matcher = |san_type: SanType, name: &str| SubjectAltNameMatcher {
-        san_type: san_type as i32,
-        matcher: Some(exact_matcher(name)),
-    };
-    if tls.dns_names.is_empty() && tls.uris.is_empty() {
-        return vec![matcher(SanType::Dns, server_name)];
-    }
-    let dns_names = tls.dns_names.iter().map(|it| matcher(SanType::Dns, it));
-    let uris = tls.uris.iter().map(|it| matcher(SanType::Uri, it));
-    dns_names.chain(uris).collect()
 }

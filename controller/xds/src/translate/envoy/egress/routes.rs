@@ -8,11 +8,13 @@ use xds_api::envoy::config::route::v3::route_action::ClusterSpecifier;
 use xds_api::envoy::config::route::v3::{
     DirectResponseAction, Route, RouteAction, RouteConfiguration, VirtualHost,
 };
+use xds_api::maille::v1::Protocol;
 
 use super::cluster::{self, HTTP_PASSTHROUGH};
 use super::targets_at;
 use crate::scope::Dialect;
 use crate::translate::envoy::PASSTHROUGH;
+use crate::translate::route::connection_auth::reject_logins;
 use crate::translate::route::matching::catch_all_route;
 use crate::translate::route::route_config;
 use crate::translate::upstream::external::port_ref;
@@ -84,10 +86,11 @@ pub(crate) fn translate(mesh: &Mesh, name: &Arc<str>) -> Option<TranslatedResour
         domains: vec!["*".to_owned()],
         routes: vec![fallback],
     });
-    let config = RouteConfiguration {
+    let mut config = RouteConfiguration {
         name: name.to_string(),
         virtual_hosts,
     };
+    reject_logins(mesh, Protocol::Http, &mut config);
     let links = cluster_links(clusters);
     Some(TranslatedResource::new(name.clone(), &config, links))
 }

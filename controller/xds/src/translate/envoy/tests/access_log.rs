@@ -39,6 +39,17 @@ fn json_and_apache_formats_match_snapshot() {
 }
 
 #[test]
+fn query_values_are_hidden_from_finalization() {
+    for (level, is_verbatim) in [(5, true), (6, false)] {
+        let mut log = mesh_at(level);
+        let applied = log.run(puts(&settings("{format: json}")));
+        applied.into_result().unwrap();
+        let text = format!("{:?}", request_log(&log));
+        assert_eq!(text.contains("%REQ(:PATH)%"), is_verbatim, "{text}");
+    }
+}
+
+#[test]
 fn most_specific_access_log_setting_wins() {
     let mut log = mesh();
     let pod = |log: &mut TestLog, log_format: Option<AccessLog>| {

@@ -125,7 +125,7 @@ fn rules_apply_in_the_handshake_without_changing_the_listener() {
     let before = listener(&log);
     apply_policy(
         &mut log,
-        "{action: Deny, rules: [{from: [{namespaces: [else]}]}]}",
+        "{action: Deny, rules: [{from: [{namespaces: [else], trustDomains: [test.mesh]}]}]}",
     );
     assert_eq!(listener(&log), before);
 }
@@ -137,9 +137,14 @@ fn plaintext_clients_are_authorized_as_anonymous() {
         apply_policy(&mut log, spec);
         assert_eq!(chain(&log, "clear tcp 8080").1, expected, "{spec}");
     };
-    let (served, denied) = ("app/shop/web-4:8080", BLACKHOLE);
+    let served = "app/shop/web-4:8080/clear";
+    let denied = BLACKHOLE;
     check(
         "{action: Deny, rules: [{from: [{namespaces: [shop]}]}]}",
+        denied,
+    );
+    check(
+        "{action: Deny, rules: [{from: [{namespaces: [shop], trustDomains: [test.mesh]}]}]}",
         served,
     );
     check("{action: Deny, rules: [{}]}", denied);

@@ -201,7 +201,7 @@ fn the_handshake_of_an_opaque_port_applies_negation_and_fails_closed_for_network
     };
     let not_a = "namespaces: [shop], notIdentities: ['spiffe://test.mesh/ns/shop/sa/a']";
     check(&from("Allow", not_a), [false, true, false], false);
-    check(&from("Deny", not_a), [true, false, true], true);
+    check(&from("Deny", not_a), [true, false, true], false);
     check(
         &from("Allow", "notNamespaces: [shop]"),
         [false, false, true],

@@ -117,6 +117,7 @@ kind: AuthorizationPolicy
 metadata: {name: web-callers, namespace: shop}
 spec:
   targetRef: {kind: Service, name: web, port: 80}
+  routedBackends: Exempt
   action: Allow
   rules:
   - from: [{identities: ["spiffe://test.mesh/ns/shop/sa/*"]}, {namespaces: [ops]}]

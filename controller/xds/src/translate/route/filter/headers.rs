@@ -84,7 +84,7 @@ impl HeaderChanges {
 }
 
 /// Builds the addition of a header with a literal value.
-pub(super) fn header_option(
+pub(crate) fn header_option(
     dialect: Dialect,
     name: &str,
     value: &str,

@@ -267,6 +267,8 @@ impl ::prost::Name for Secret {
 pub struct UpstreamTlsContext {
     #[prost(message, optional, tag = "1")]
     pub common_tls_context: ::core::option::Option<CommonTlsContext>,
+    #[prost(string, tag = "2")]
+    pub sni: ::prost::alloc::string::String,
     /// Sends the endpoint's `hostname` as SNI.
     #[prost(bool, tag = "6")]
     pub auto_host_sni: bool,

@@ -1,5 +1,7 @@
 //! Withholds the strings of a document, except in fields that are known to hold no secret. A field
 //! that Maille, Kubernetes or Envoy adds later is therefore withheld until it is listed here.
+//!
+//! A bug report applies the whole list. A proxy's admin port withholds only the parts of requests.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::LazyLock;
@@ -7,7 +9,7 @@ use std::sync::LazyLock;
 use serde_json::Value;
 
 /// The replacement for a value.
-pub(super) const REDACTED: &str = "(redacted)";
+pub const REDACTED: &str = "(redacted)";
 
 /// Fields with names, addresses, times, quantities and enumerations, in lower case and without `_`.
 const FIELDS: &str = "
@@ -49,20 +51,41 @@ const ANNOTATIONS: &str = "
 /// Shorter values are too likely to be ordinary words or numbers in a log.
 const MIN_SECRET_BYTES: usize = 8;
 
+/// The strings that a filter withholds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Withheld {
+    /// Those of all fields that are not listed.
+    #[default]
+    Unlisted,
+    /// Only those in [`REQUEST_PARTS`] and [`OPAQUE`].
+    RequestValues,
+}
+
+/// Withholds the values of headers, query parameters, claims, cookies and rewrites.
+pub fn hide_request_values(document: &mut Value) {
+    let mut list = AllowList {
+        withheld: Withheld::RequestValues,
+        ..AllowList::default()
+    };
+    list.apply(document);
+}
+
 /// Filters documents, and remembers the values that an error message could quote.
-#[derive(Default)]
-pub(super) struct AllowList {
+#[derive(Debug, Default)]
+pub struct AllowList {
+    withheld: Withheld,
     request_values: BTreeSet<String>,
     names: HashSet<String>,
 }
 
 impl AllowList {
-    pub(super) fn apply(&mut self, document: &mut Value) {
+    /// Replaces the withheld values of a document with [`REDACTED`].
+    pub fn apply(&mut self, document: &mut Value) {
         self.filter(document, "", "", false);
     }
 
     /// Returns the withheld values of headers and the like, unless they also name something.
-    pub(super) fn secrets(&self) -> impl Iterator<Item = &String> {
+    pub fn secrets(&self) -> impl Iterator<Item = &String> {
         self.request_values
             .iter()
             .filter(|value| !self.names.contains(*value))
@@ -75,7 +98,8 @@ impl AllowList {
             // A hand-written file may have a PIN without quotes.
             Value::Number(_) if in_request => *value = REDACTED.into(),
             Value::Number(_) => {}
-            Value::String(text) if text.is_empty() => {}
+            Value::String(text) if text.is_empty() || text == REDACTED => {}
+            Value::String(_) if !in_request && self.withheld == Withheld::RequestValues => {}
             Value::String(text) if is_allowed(parent, field, in_request) => {
                 if !in_request && matches!(field, "name" | "namespace" | "hostnames" | "hosts") {
                     self.names.insert(text.clone());
@@ -183,6 +207,17 @@ mod tests {
             assert!(!text.contains("secret"), "{text}");
             assert_eq!(text.matches("kept").count(), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn only_request_values_are_hidden_from_the_admin_port() {
+        let route = |value: &str| {
+            let set = json!({"set": [{"name": "authorization", "value": value}]});
+            json!({"newField": "kept", "requestHeaders": set, "query": [{"test": value}]})
+        };
+        let mut document = route("secret");
+        hide_request_values(&mut document);
+        assert_eq!(document, route(REDACTED));
     }
 
     #[test]
