@@ -48,6 +48,7 @@
       class: exclusive
       peers: &upgrade-peers [released, envoy, grpc, grpc-go, etcd, coredns, gateway-api, kubernetes]
       tests: [upgrades::traffic]
+    - {name: upgrade-guides, tier: full, class: exclusive, peers: *upgrade-peers, tests: [upgrades::guides]}
     - {name: rollback-hosts, tier: full, peers: *upgrade-peers, tests: [upgrades::rollback::hosts]}
     - {name: rollback-kubernetes, tier: full, peers: *upgrade-peers, tests: [upgrades::rollback::kubernetes]}
     - {name: upgrades, tier: full, peers: *upgrade-peers, tests: [upgrades]}

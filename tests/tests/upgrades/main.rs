@@ -6,6 +6,7 @@ mod check;
 mod configuration;
 mod finalize;
 mod guard;
+mod guides;
 mod protocol;
 mod reports;
 mod rollback;
