@@ -1,7 +1,7 @@
 //! Reads the application's ports from the sidecar's configuration file.
 //!
-//! Whoever chooses these ports receives their traffic, so only a file that no other user can write
-//! counts. The sidecar validates the rest of the file.
+//! A user who can edit these ports can intercept their traffic, so the file is ignored if another
+//! user can write it. The sidecar validates the rest of the file.
 
 use std::{
     fs::{File, Metadata},

@@ -1,7 +1,7 @@
 //! Finds the opaque ports, such as a database's, that a `Deny` rule for requests closes.
 //!
 //! Such a rule matches every opaque connection, which may carry the requests that it denies.
-//! Declaring a port as TCP does not rule that out, so the port stays closed, and the user is told.
+//! Declaring a port as TCP does not rule that out, so the port stays closed, and the write warns.
 
 use std::collections::BTreeSet;
 

@@ -17,7 +17,7 @@ pub(crate) struct Originals<'a, 'm> {
 }
 
 impl Originals<'_, '_> {
-    /// Returns whether the backend of a hop stands in for these servers.
+    /// Returns whether the backend of a hop is another version of these servers.
     pub(crate) fn has_version(&self, hop: &Hop) -> bool {
         // Clients call a route's parent by its own name.
         if hop.parents.contains(&hop.backend) {

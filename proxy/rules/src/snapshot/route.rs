@@ -164,8 +164,8 @@ pub struct RetryPolicy {
     /// Whether to retry only safe methods (RFC 9110 §9.2.1), and after a reset only if the server
     /// had evidently not read the request, or is silent.
     pub safe_only: bool,
-    /// Whether to retry a non-idempotent request (RFC 9110 §9.2.2) only if it was not processed, or
-    /// for a gRPC status in `on`.
+    /// Whether to retry a non-idempotent request (RFC 9110 §9.2.2) only if it was not processed,
+    /// or for a gRPC status in `on`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub idempotent_only: bool,
     /// The conditions that trigger a retry.
