@@ -252,7 +252,7 @@
     - {name: libraries, tests: [lib]}
     - {name: xds-api, tests: [against_envoy, delta, generated, sotw, stderr, testing]}
     - {name: init, tests: [goldens, netns, plan]}
-    - {name: durability, tests: [kills, power_cut, table_memory]}
+    - {name: durability, tests: [heap, kills, power_cut, table_memory]}
     - {name: repository, tests: [docs, features, runner, structure]}
     - {name: compatibility, tests: [release]}
     - {name: cli, tests: [mesh::check, mesh::cli, mesh::input, mesh::settings]}

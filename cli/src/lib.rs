@@ -11,6 +11,7 @@ pub mod args;
 
 mod inject;
 mod claims;
+mod selectors;
 
 mod convergence;
 mod peer_trust;

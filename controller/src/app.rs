@@ -5,6 +5,7 @@ mod start;
 mod controller;
 mod shutdown;
 mod gauges;
+mod heap;
 mod readiness;
 mod signals;
 

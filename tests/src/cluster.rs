@@ -93,6 +93,15 @@ impl Cluster {
         Cluster::prepare_with(TRUST_DOMAIN, size, customize, &[]).await
     }
 
+    /// Like [`Cluster::prepare`], in another trust domain.
+    pub async fn prepare_in(
+        trust_domain: &str,
+        size: usize,
+        customize: impl Fn(&mut Value),
+    ) -> anyhow::Result<Cluster> {
+        Cluster::prepare_with(trust_domain, size, customize, &[]).await
+    }
+
     /// Prepares a cluster for restoring a snapshot, with the key-encryption key of the old
     /// `secrets`. Fails if `maille-controller init` does.
     pub async fn prepare_for_restore(size: usize, secrets: &Path) -> anyhow::Result<Cluster> {

@@ -16,7 +16,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct DashboardServer {
     pub url: String,
-    _process: Process,
+    pub process: Process,
 }
 
 impl DashboardServer {
@@ -34,7 +34,7 @@ impl DashboardServer {
         });
         Ok(DashboardServer {
             url: url.await?,
-            _process: process,
+            process,
         })
     }
 

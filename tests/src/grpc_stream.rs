@@ -39,11 +39,7 @@ impl GrpcStream {
 
     /// Sends one message. Fails if the stream is closed.
     pub fn send(&mut self, message: &impl Message) -> anyhow::Result<()> {
-        let mut bytes = BytesMut::with_capacity(PREFIX_LEN + message.encoded_len());
-        bytes.put_u8(0);
-        bytes.put_u32(u32::try_from(message.encoded_len())?);
-        message.encode(&mut bytes)?;
-        self.send_raw(bytes.freeze())
+        self.send_raw(frame(message)?)
     }
 
     /// Sends bytes without gRPC framing. Fails if the stream is closed.
@@ -111,6 +107,15 @@ impl GrpcStream {
         let bytes = self.next().await?;
         M::decode(bytes).map_err(|error| Status::data_loss(error.to_string()))
     }
+}
+
+/// Encodes a message for [`GrpcStream::send_raw`]. Fails if it is too long for gRPC.
+pub(crate) fn frame(message: &impl Message) -> anyhow::Result<Bytes> {
+    let mut bytes = BytesMut::with_capacity(PREFIX_LEN + message.encoded_len());
+    bytes.put_u8(0);
+    bytes.put_u32(u32::try_from(message.encoded_len())?);
+    message.encode(&mut bytes)?;
+    Ok(bytes.freeze())
 }
 
 /// Removes a complete message from the buffer, if there is one.

@@ -10,9 +10,11 @@ mod dial;
 mod reports;
 mod proxy;
 mod fleet;
+mod jobs;
 
 pub use api_server::SimulatedApiServer;
 pub use fleet::SimulatedFleet;
+pub use jobs::SimulatedJobs;
 pub use proxy::Observations;
 pub use reports::TRAFFIC_PATH;
 pub use topology::{SimulatedPod, Topology, unix_millis};

@@ -19,7 +19,7 @@ pub use mesh::{
     expired_renewal, gateway, issuance, join_token, jwt, load_metrics, otlp, peering, ports,
     rate_limit, spiffe, traffic,
 };
-pub use mesh::{other_meshes, port_set};
+pub use mesh::{other_meshes, port_set, snapshot_file};
 pub use util::{allow_list, hooks, quantity, retry_after, text};
 pub use util::{backoff, duration, histogram, log_filter, pod_templates, re2, runtime, yaml};
 pub use xds::{

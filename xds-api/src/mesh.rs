@@ -17,6 +17,7 @@ pub mod match_scope;
 pub mod other_meshes;
 pub mod otlp;
 pub mod rate_limit;
+pub mod snapshot_file;
 pub mod spiffe;
 pub mod traffic;
 pub(crate) mod convergence;

@@ -5,6 +5,7 @@ mod connect;
 mod credentials;
 mod next_credentials;
 mod failover;
+mod pool;
 mod user_certificate;
 mod pods;
 
@@ -32,6 +33,7 @@ pub use credentials::{Credentials, RENEWAL};
 pub use failover::is_connection_lost;
 use failover::{Attempt, HEAD_START};
 pub use next_credentials::NextCredentials;
+use pool::PooledEndpoint;
 
 /// A client of the admin API at one controller.
 pub type Client = AdminClient<Channel>;
@@ -61,10 +63,10 @@ pub enum Endpoint {
     Pod(PodPort, Credentials),
 }
 
-/// The controllers that a command can use.
+/// The controllers that a command can use. Clones share their connections.
 #[derive(Clone, Debug)]
 pub struct Cluster {
-    endpoints: Vec<Endpoint>,
+    endpoints: Arc<[PooledEndpoint]>,
     /// The index of the endpoint that responded last.
     preferred: Arc<AtomicUsize>,
     timeout: Duration,
@@ -148,7 +150,7 @@ impl Cluster {
     pub fn new(endpoints: Vec<Endpoint>, timeout: Duration) -> Cluster {
         let id: [u8; 16] = rand::random();
         Cluster {
-            endpoints,
+            endpoints: endpoints.into_iter().map(PooledEndpoint::new).collect(),
             preferred: Arc::default(),
             timeout,
             client_id: format!("maille-{}", hex::encode(id)),
@@ -162,19 +164,21 @@ impl Cluster {
         send: impl AsyncFn(Client) -> Result<T, Status>,
     ) -> Vec<Result<T, Status>> {
         let deadline = Instant::now() + self.timeout;
-        let call = async |endpoint: &Endpoint| {
+        let call = async |endpoint: &PooledEndpoint| {
             let client = endpoint.connect(deadline).await?;
-            with_deadline(deadline, endpoint, send(client)).await
+            endpoint.exchange(deadline, send(client)).await
         };
         futures_util::future::join_all(self.endpoints.iter().map(call)).await
     }
 
     /// Returns the credentials if the user must renew them. On Kubernetes, controllers issue them.
     pub fn credentials(&self) -> Option<&Credentials> {
-        self.endpoints.iter().find_map(|endpoint| match endpoint {
-            Endpoint::Address(_, credentials) => Some(credentials),
-            Endpoint::Socket(_) | Endpoint::Pod(..) => None,
-        })
+        self.endpoints
+            .iter()
+            .find_map(|pooled| match &pooled.endpoint {
+                Endpoint::Address(_, credentials) => Some(credentials),
+                Endpoint::Socket(_) | Endpoint::Pod(..) => None,
+            })
     }
 
     /// Returns how long a call is retried.
@@ -204,7 +208,7 @@ impl Cluster {
         let mut index = self.preferred.load(Ordering::Relaxed);
         let mut last_error = Status::unavailable("no controller was contacted");
         loop {
-            for _ in &self.endpoints {
+            for _ in 0..self.endpoints.len() {
                 match self.attempt(index, head_start, deadline, &send).await {
                     Attempt::Finished(Err(status)) if is_retriable(&status) => {
                         last_error = status;
@@ -215,7 +219,7 @@ impl Cluster {
                         return response;
                     }
                     Attempt::Abandoned(healthy) => {
-                        let stalled = &self.endpoints[index];
+                        let stalled = &self.endpoints[index].endpoint;
                         last_error = Status::unavailable(format!("{stalled} does not respond"));
                         index = healthy;
                         // If the request itself overloads a controller, it must finish somewhere.
@@ -245,7 +249,7 @@ impl Cluster {
 
     /// Lists the proxies of all controllers.
     pub async fn proxies(&self) -> Outcome<api::ProxiesResponse> {
-        let call = async |mut client: Client| client.proxies(api::ProxiesRequest {}).await;
+        let call = async |mut client: Client| client.proxies(api::ProxiesRequest::default()).await;
         self.request("cannot list the proxies", call).await
     }
 
@@ -337,7 +341,7 @@ impl Cluster {
         for index in order {
             let endpoint = &self.endpoints[index];
             match endpoint.connect(deadline).await {
-                Ok(client) => return with_deadline(deadline, endpoint, send(client)).await,
+                Ok(client) => return endpoint.exchange(deadline, send(client)).await,
                 Err(status) => last_error = status,
             }
         }
@@ -350,21 +354,14 @@ impl Cluster {
         request: &ClientStatusRequest,
     ) -> Vec<Result<Response<ClientStatusResponse>, Status>> {
         let deadline = Instant::now() + self.timeout;
-        let fetch = async |endpoint: &Endpoint| {
-            let channel = with_deadline(deadline, endpoint, connect::channel(endpoint)).await?;
+        let fetch = async |endpoint: &PooledEndpoint| {
+            let channel = endpoint.channel(deadline).await?;
             let client = ClientStatusDiscoveryServiceClient::new(channel);
             let mut client = client.max_decoding_message_size(MAX_RESPONSE_SIZE);
             let call = client.fetch_client_status(request.clone());
-            with_deadline(deadline, endpoint, call).await
+            endpoint.exchange(deadline, call).await
         };
         futures_util::future::join_all(self.endpoints.iter().map(fetch)).await
-    }
-}
-
-impl Endpoint {
-    async fn connect(&self, deadline: Instant) -> Result<Client, Status> {
-        let channel = with_deadline(deadline, self, connect::channel(self)).await?;
-        Ok(AdminClient::new(channel).max_decoding_message_size(MAX_RESPONSE_SIZE))
     }
 }
 
@@ -375,19 +372,6 @@ impl std::fmt::Display for Endpoint {
             Endpoint::Address(address, _) => write!(f, "{address}"),
             Endpoint::Pod(port, _) => write!(f, "{port}"),
         }
-    }
-}
-
-async fn with_deadline<T>(
-    deadline: Instant,
-    endpoint: &Endpoint,
-    future: impl Future<Output = Result<T, Status>>,
-) -> Result<T, Status> {
-    match tokio::time::timeout_at(deadline, future).await {
-        Ok(response) => response.map_err(|status| failover::classify(endpoint, status)),
-        Err(_) => Err(Status::deadline_exceeded(format!(
-            "timed out waiting for {endpoint}"
-        ))),
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod format;
 mod jsonpath;
+mod list;
 
 use std::borrow::Borrow;
 use std::io::Write;
@@ -15,6 +16,7 @@ use serde::Serialize;
 use crate::failure::{Failure, FailureContext, Outcome};
 
 pub use format::{Format, FormatParser};
+pub use list::ListPrinter;
 
 /// How long an operation may take before a progress message is printed.
 pub(crate) const PROGRESS_DELAY: Duration = Duration::from_secs(1);
@@ -156,7 +158,7 @@ impl Printer {
     /// Prints `value` in a machine-readable format, and otherwise `rows`.
     pub fn result<T: Serialize>(self, value: &T, rows: impl FnOnce() -> Rows) -> Outcome {
         if self.is_structured() {
-            self.value(value)
+            print_data(&self.render(value)?)
         } else {
             print_data(&self.table(&rows()))
         }
@@ -165,13 +167,14 @@ impl Printer {
     /// Prints `value` in a machine-readable format, and otherwise `text`.
     pub fn text<T: Serialize>(self, value: &T, text: impl FnOnce() -> String) -> Outcome {
         if self.is_structured() {
-            self.value(value)
+            print_data(&self.render(value)?)
         } else {
             print_data(&escape_controls(&text()))
         }
     }
 
-    fn value<T: Serialize>(self, value: &T) -> Outcome {
+    /// Renders `value` in the machine-readable format.
+    fn render<T: Serialize>(self, value: &T) -> Outcome<String> {
         let text = if let Format::JsonPath(template) = self.format {
             let value = serde_json::to_value(value).map_err(|error| error.to_string());
             let text = value.and_then(|value| template.render(&value));
@@ -185,7 +188,7 @@ impl Printer {
             let json = serde_json::to_string_pretty(value);
             escape_json(&json.context("cannot write the result as JSON")?) + "\n"
         };
-        print_data(&text)
+        Ok(text)
     }
 }
 

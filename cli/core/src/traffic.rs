@@ -12,7 +12,8 @@ mod callers;
 pub use callers::{callers_request, only_missing_at_server};
 pub use event::{EventView, add_statuses};
 pub use fetch::{
-    HIDDEN_PATHS, envoy_sidecars, fetch, notes, scope_namespace, selectors, workloads,
+    HIDDEN_PATHS, envoy_sidecars, fetch, notes, request_workloads, scope_namespace, selectors,
+    workloads,
 };
 pub use figures::{Figures, group};
 pub use format::{format_bytes, format_duration, format_rate};

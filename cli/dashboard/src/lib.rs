@@ -27,6 +27,7 @@ use cli_core::util::signals::ShutdownSignals;
 use futures_util::future::LocalBoxFuture;
 use tokio::net::TcpListener;
 use tokio::signal::unix::SignalKind;
+use xds_api::maille::v1::TrafficSelector;
 
 use access::Token;
 use server::Server;
@@ -79,8 +80,12 @@ impl Dashboard {
 /// Serves the dashboard until Ctrl-C.
 pub async fn run(port: u16, options: &ControllerArgs, kubernetes: &KubernetesArgs) -> Outcome {
     let cluster = Cluster::open(options, kubernetes).await?;
-    // Report a missing permission here, and not first in the browser.
-    traffic::workloads(&cluster, &Default::default()).await?;
+    // Report a missing permission here, and not first in the browser. No workload has this name.
+    let nothing = TrafficSelector {
+        name: "-".to_owned(),
+        ..TrafficSelector::default()
+    };
+    traffic::workloads(&cluster, &nothing).await?;
     let mut dashboard = Dashboard::bind(port, cluster).await?;
     dashboard.source.reopen_with(options, kubernetes);
     let mut signals = ShutdownSignals::new(&[SignalKind::interrupt(), SignalKind::terminate()])?;

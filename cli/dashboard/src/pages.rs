@@ -30,7 +30,10 @@ async fn inventory(
     client: &Client,
     selector: Option<TrafficSelector>,
 ) -> Result<WorkloadsResponse, Status> {
-    let request = WorkloadsRequest { selector };
+    let request = WorkloadsRequest {
+        selector,
+        ..WorkloadsRequest::default()
+    };
     Ok(client.clone().workloads(request).await?.into_inner())
 }
 

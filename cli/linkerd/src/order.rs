@@ -17,7 +17,7 @@ use super::output::Migration;
 use super::workload::Membership;
 use access::AccessRules;
 pub use calls::ObservedEdge;
-use calls::{CallParty, Calls};
+use calls::{CallFacts, CallKey, CallParty, Calls};
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -60,13 +60,29 @@ pub fn propose(
             .map(|it| it.namespace.as_str()),
     );
     pending.retain(|it| !input.is_linkerd_namespace(it));
-    let steps = servers_first(&pending, &calls)
-        .into_iter()
-        .map(|namespace| {
-            pending.remove(namespace);
-            step(namespace, &pending, &calls, audit)
-        });
-    steps.collect()
+
+    let mut by_namespace = BTreeMap::<&str, Vec<&CallKey>>::new();
+    for key @ (client, server) in calls.keys() {
+        for namespace in [&client.namespace, &server.namespace] {
+            by_namespace.entry(namespace).or_default().push(key);
+        }
+    }
+    // The calls that a step may list: those between the meshes, and those of its own namespace.
+    let mut relevant = BTreeSet::from_iter(calls.keys());
+    let mut steps = Vec::new();
+    for namespace in servers_first(&pending, &calls) {
+        pending.remove(namespace);
+        relevant.extend(by_namespace.remove(namespace).unwrap_or_default());
+        let listed = relevant.iter().map(|key| (*key, &calls[*key]));
+        steps.push(step(namespace, &pending, listed, audit));
+        relevant
+            .retain(|(client, server)| has_moved(client, &pending) != has_moved(server, &pending));
+    }
+    steps
+}
+
+fn has_moved(party: &CallParty, pending: &BTreeSet<&str>) -> bool {
+    party.has_moved || !pending.contains(party.namespace.as_str())
 }
 
 /// A namespace reaches more namespaces than one that it calls, unless they form a cycle.
@@ -91,9 +107,13 @@ fn servers_first<'a>(namespaces: &BTreeSet<&'a str>, calls: &'a Calls) -> Vec<&'
     order
 }
 
-fn step(namespace: &str, pending: &BTreeSet<&str>, calls: &Calls, audit: bool) -> MigrationStep {
+fn step<'a>(
+    namespace: &str,
+    pending: &BTreeSet<&str>,
+    calls: impl Iterator<Item = (&'a CallKey, &'a CallFacts)>,
+    audit: bool,
+) -> MigrationStep {
     let (mut during_restart, mut plaintext) = (Vec::new(), Vec::new());
-    let has_moved = |it: &CallParty| it.has_moved || !pending.contains(it.namespace.as_str());
     let restarts = |it: &CallParty| !it.has_moved && it.namespace == namespace;
     for ((client, server), facts) in calls {
         let call = |mesh: Option<&'static str>| PlaintextCall {
@@ -102,7 +122,7 @@ fn step(namespace: &str, pending: &BTreeSet<&str>, calls: &Calls, audit: bool) -
             evidence: facts.evidence.iter().copied().collect(),
             denied_by: mesh.filter(|_| facts.needs_identity),
         };
-        match (has_moved(client), has_moved(server)) {
+        match (has_moved(client, pending), has_moved(server, pending)) {
             (true, false) => plaintext.push(call(Some("Linkerd"))),
             (false, true) => plaintext.push(call((!audit).then_some("Maille"))),
             _ if restarts(client) && restarts(server) => {

@@ -6,6 +6,7 @@
 mod call_set;
 mod selector;
 mod schema;
+mod diversions;
 mod context;
 mod clients;
 mod authorizations;
@@ -22,7 +23,7 @@ mod tests;
 use super::input::LinkerdInput;
 use super::output::Migration;
 use context::PolicyContext;
-pub(crate) use selector::is_injected_label;
+pub(crate) use selector::{PodSelectorIndex, is_injected_label};
 pub use selector::{selects_pod, uses_injected_labels};
 pub use servers::server_policy_name;
 

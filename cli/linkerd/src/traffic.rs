@@ -4,6 +4,7 @@ mod annotations;
 mod overlap;
 mod first_match;
 mod condition;
+mod port_users;
 mod opaque;
 mod proxy_settings;
 mod context;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use cli_core::util::candidate_index::CandidateIndex;
 use cli_core::util::json::ValueExt;
 use serde_json::Value;
 use xds_api::other_meshes::linkerd::INJECT;
@@ -99,6 +100,53 @@ impl<'a> SourceWorkload<'a> {
             _ => Membership::Unmeshed,
         }
     }
+}
+
+/// Workloads by their labels. Lookups keep their order.
+#[derive(Debug)]
+pub(crate) struct WorkloadIndex<'a>(CandidateIndex<&'a SourceWorkload<'a>>);
+
+impl<'a> WorkloadIndex<'a> {
+    pub(crate) fn new(workloads: &'a [SourceWorkload<'a>]) -> Self {
+        let mut index = CandidateIndex::default();
+        for workload in workloads {
+            let labels = label_pairs(workload.labels());
+            index.insert(workload.object.namespace(), labels, workload);
+        }
+        Self(index)
+    }
+
+    /// Returns at least the workloads of a namespace that have some labels.
+    pub(crate) fn candidates<'l>(
+        &self,
+        namespace: &str,
+        labels: impl IntoIterator<Item = (&'l str, &'l str)>,
+    ) -> Vec<&'a SourceWorkload<'a>> {
+        let found = self.0.selected_by(namespace, labels);
+        found.into_iter().copied().collect()
+    }
+
+    /// Returns the workloads that a Service selects.
+    pub(crate) fn behind(&self, service: &SourceObject) -> Vec<&'a SourceWorkload<'a>> {
+        let Some(selector) = service_selector(service) else {
+            return Vec::new();
+        };
+        let mut found = self.candidates(service.namespace(), label_pairs(selector));
+        found.retain(|workload| workload.is_behind(service));
+        found
+    }
+}
+
+/// Returns a Service's selector, unless it is absent or empty, and so selects nothing.
+pub(crate) fn service_selector(service: &SourceObject) -> Option<&Value> {
+    let selector = &service.spec()["selector"];
+    (!selector.as_object()?.is_empty()).then_some(selector)
+}
+
+/// Returns the keys and values of a map of labels.
+pub(crate) fn label_pairs(labels: &Value) -> impl Iterator<Item = (&str, &str)> {
+    let entries = labels.as_object().into_iter().flatten();
+    entries.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)))
 }
 
 /// Resolves a Server's port in a pod. Several containers can use one name for different numbers.

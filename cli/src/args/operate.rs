@@ -42,9 +42,9 @@ pub struct Check {
 /// `maille status`
 #[derive(Args, Debug)]
 pub struct Status {
-    /// Compute the hash that `-o wide` shows even for a mesh of more than 1,000 objects, as
-    /// `-o json` and `-o yaml` always do. Each controller then translates the whole mesh, which
-    /// takes time and memory.
+    /// Compute `resourceHashes` for `-o json` and `-o yaml`, and the mesh hash even for a mesh of
+    /// more than 1,000 objects. Each controller then translates the whole mesh, which takes time
+    /// and memory.
     #[arg(long)]
     pub hashes: bool,
 }
@@ -377,6 +377,9 @@ pub enum SnapshotAction {
     },
     /// Save a snapshot under a new name in a directory, then delete the oldest ones. Fails without
     /// a quorum. Scheduled backups run this command.
+    ///
+    /// The new file is complete by itself. The older ones lose the issuance records that it
+    /// repeats. If it does not fit, the oldest ones are deleted first, but never the newest.
     Backup {
         /// The directory. It must exist.
         #[arg(value_name = "DIR")]

@@ -53,7 +53,7 @@ impl ObjectQuery {
                 namespace: object.namespace,
                 name: object.name,
                 all_namespaces: false,
-                consistency: base.consistency,
+                ..base.clone()
             };
             defined.results.into_iter().map(request).collect()
         };

@@ -156,7 +156,7 @@ impl AdmissionServer {
             network_policies,
             nodes: NodeApi::new(client.clone()),
             rbac: AccessReviewer::new(client.clone()),
-            ingresses: k8s::IngressReviewer::new(&client),
+            ingresses: k8s::IngressReviewer::new(stage, &client),
             events: EventPublisher::start(stage, client, metrics.dropped.clone()),
             mesh,
             metrics,

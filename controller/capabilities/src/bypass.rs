@@ -14,6 +14,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::servers::ServerCache;
+use controller_model::kinds::WorkloadSelection;
 use controller_model::peering::import_name;
 use controller_model::policies::hops::Hop;
 use controller_model::policies::server_policy::ServerPolicy;
@@ -27,6 +28,8 @@ const MAX_SINGLE_ROUTES: usize = 16;
 /// A part of a mesh that is searched as a whole.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Area {
+    /// The hops near any Service of a namespace, for the policies that cover all of it.
+    Namespace(String),
     /// The hops of a route or an export.
     Object(ObjectKey),
     /// The failover of a namespace.
@@ -78,11 +81,12 @@ impl<'a> BypassFinder<'a> {
         let failover = Area::Failover(key.name.namespace.clone());
         let mut areas = BTreeSet::new();
         if let Some(policy) = mesh.server_policy(key) {
-            areas.extend(
-                mesh.objects_diverting(&services_near(mesh, &policy))
-                    .into_iter()
-                    .map(Area::Object),
-            );
+            if policy.covers_namespace() {
+                areas.insert(Area::Namespace(key.name.namespace.clone()));
+            } else {
+                let objects = mesh.objects_diverting(&services_near(mesh, &policy));
+                areas.extend(objects.into_iter().map(Area::Object));
+            }
             areas.insert(failover);
         } else if key.kind() == Kind::TrafficPolicy {
             areas.insert(failover);
@@ -179,6 +183,13 @@ impl<'a> BypassFinder<'a> {
 
     fn search(&self, area: &Area) -> Vec<Bypass> {
         let hops = match area {
+            Area::Namespace(namespace) => {
+                let objects = self
+                    .mesh
+                    .objects_diverting(&services_in(self.mesh, namespace));
+                let hops = objects.iter().flat_map(|via| self.mesh.hops_of(via));
+                hops.collect()
+            }
             Area::Object(via) => self.mesh.hops_of(via),
             Area::Failover(namespace) => self.mesh.failover_hops(namespace),
             Area::Gateway(gateway) => return gateway_rules::find_overlaps(self.mesh, gateway),
@@ -272,7 +283,23 @@ fn services_near(mesh: &Mesh, policy: &ServerPolicy<'_>) -> BTreeSet<Name> {
     for (service, _) in mesh.services_under(policy) {
         services.extend(mesh.with_subsets(&service));
     }
-    for workload in mesh.workloads_under(policy) {
+    with_other_names(mesh, services, mesh.workloads_under(policy))
+}
+
+/// Like [`services_near`], for any policy that covers a whole namespace.
+fn services_in(mesh: &Mesh, namespace: &str) -> BTreeSet<Name> {
+    let services = BTreeSet::from_iter(mesh.services_within(namespace, &BTreeMap::new()));
+    let workloads = mesh.matching_workloads(namespace, WorkloadSelection::default());
+    with_other_names(mesh, services, workloads)
+}
+
+/// Adds the Services of some workloads, and the imports of all.
+fn with_other_names(
+    mesh: &Mesh,
+    mut services: BTreeSet<Name>,
+    workloads: impl IntoIterator<Item = Name>,
+) -> BTreeSet<Name> {
+    for workload in workloads {
         services.extend(mesh.services_of(&workload));
     }
     let imports = Vec::from_iter(services.iter().map(import_name));

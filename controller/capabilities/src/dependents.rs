@@ -136,12 +136,17 @@ impl Dependents {
         for workload in &affected.servers {
             self.services.extend(mesh.services_of(workload));
         }
+        // Many policies may have one selector, or none.
+        let mut selectors = BTreeSet::new();
         for key in &affected.objects {
             self.services.extend(mesh.services_routed_by(key));
             if key.kind() == Kind::Service {
                 self.services.insert(key.name.clone());
             } else if let Some(policy) = mesh.server_policy(key) {
-                self.services.extend(mesh.services_guarded_by(&policy));
+                let selector = (&key.name.namespace, policy.selector());
+                if policy.target().is_some() || selectors.insert(selector) {
+                    self.services.extend(mesh.services_guarded_by(&policy));
+                }
             } else if let Some(target) = mesh.target_of(key).filter(|it| it.kind() == Kind::Service)
             {
                 self.services.insert(target.name);
@@ -160,7 +165,7 @@ impl Dependents {
         );
         for service in &self.services {
             self.objects
-                .extend(token_rivals(&mesh.policies_at(service)));
+                .extend(token_rivals(&mesh.specific_policies_at(service)));
         }
     }
 
@@ -170,7 +175,7 @@ impl Dependents {
             let is_limited = mesh
                 .instance(workload)
                 .is_some_and(|it| LIMITED_MODES.contains(&it.mesh()));
-            let policies = mesh.policies_of(workload).candidates;
+            let policies = mesh.specific_policies_of(workload).candidates;
             self.objects.extend(token_rivals(&policies));
             if is_limited {
                 self.objects
@@ -223,9 +228,17 @@ impl Dependents {
         namespaces.extend(hops.map(|hop| hop.backend.0.namespace));
         for namespace in namespaces {
             self.add_names(Kind::TrafficPolicy, mesh.failover_ports(&namespace));
-            for (backend, _) in mesh.failover_backends(&namespace) {
+            let backends = mesh.failover_backends(&namespace);
+            if !backends.is_empty() {
                 self.objects
-                    .extend(mesh.policies_at(&backend).iter().map(|policy| policy.key()));
+                    .extend(mesh.blanket_policies(&namespace).map(|policy| policy.key()));
+            }
+            for (backend, _) in backends {
+                self.objects.extend(
+                    mesh.specific_policies_at(&backend)
+                        .iter()
+                        .map(|policy| policy.key()),
+                );
                 self.objects
                     .extend(mesh.routes_to(&backend).into_iter().cloned());
             }

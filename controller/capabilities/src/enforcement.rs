@@ -1,5 +1,6 @@
 //! Finds the connected proxies that cannot enforce an object, and describes the consequence.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use xds_api::maille::v1::Proxy;
@@ -7,6 +8,7 @@ use xds_api::maille::v1::Proxy;
 use super::gaps::{GAP_RULES, GapRule};
 use super::limited::LimitedClient;
 use controller_model::kinds::mesh_settings::SETTINGS_NAMESPACE;
+use controller_model::policies::server_policy::ServerPolicy;
 use controller_model::references::conditions::Condition;
 use controller_model::{AnyObject, Mesh, MeshMode, Name};
 
@@ -18,7 +20,7 @@ pub const OVERLOAD_WARNING: &str = "all controllers are near their memory limit 
 
 /// The connected proxies that cannot enforce every policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LimitedProxies(BTreeSet<(LimitedClient, Name)>);
+pub struct LimitedProxies(BTreeSet<(Name, LimitedClient)>);
 
 /// The proxies of one kind that cannot enforce a field of an object.
 #[derive(Debug)]
@@ -36,10 +38,8 @@ impl LimitedProxies {
         let connected = streams.iter().filter(|it| !it.controller.is_empty());
         let limited = connected.filter_map(|stream| {
             let (namespace, name) = stream.node.split_once('/')?;
-            Some((
-                LimitedClient::from_proxy(stream)?,
-                Name::new(namespace, name),
-            ))
+            let client = LimitedClient::from_proxy(stream)?;
+            Some((Name::new(namespace, name), client))
         });
         Self(limited.collect())
     }
@@ -50,19 +50,20 @@ impl LimitedProxies {
 
     /// Returns the proxies of some workloads.
     pub fn filter(&self, includes: impl Fn(&Name) -> bool) -> Self {
-        let included = self.0.iter().filter(|(_, workload)| includes(workload));
+        let included = self.0.iter().filter(|(workload, _)| includes(workload));
         Self(included.cloned().collect())
     }
 
     /// Returns the gaps of an object. `mesh` must contain the objects that it refers to.
     pub fn gaps(&self, mesh: &Mesh, object: &AnyObject) -> Vec<EnforcementGap<'_>> {
+        let candidates = LazyCell::new(|| self.candidates(mesh, object));
         let mut gaps = Vec::new();
         for rule in GAP_RULES {
             let Some(path) = (rule.detect)(object) else {
                 continue;
             };
             let mut affected = BTreeMap::<LimitedClient, BTreeSet<&Name>>::new();
-            for (client, workload) in self.without_agents(mesh) {
+            for (workload, client) in candidates.iter().copied() {
                 if let Some(client) = rule.reported_as(*client)
                     && (rule.affects)(mesh, object, workload)
                 {
@@ -105,18 +106,47 @@ impl LimitedProxies {
         (!gaps.is_empty()).then(|| Condition::failed("Enforced", reason, message))
     }
 
-    /// Returns the proxies that carry traffic. The agent of an Envoy or a gRPC application is a
-    /// native client, but carries none.
-    fn without_agents(&self, mesh: &Mesh) -> impl Iterator<Item = &(LimitedClient, Name)> {
-        let has_agent = move |workload: &Name| {
+    /// Returns at least the proxies that an object affects.
+    fn candidates(&self, mesh: &Mesh, object: &AnyObject) -> Vec<&(Name, LimitedClient)> {
+        if self.is_empty() {
+            return Vec::new();
+        }
+        let mut found = match possible_servers(mesh, object) {
+            Some(servers) => Vec::from_iter(servers.iter().flat_map(|it| self.proxies_of(it))),
+            None => Vec::from_iter(&self.0),
+        };
+        // The agent of an Envoy or a gRPC application is a native client, but carries no traffic.
+        let has_agent = |workload: &Name| {
             let mode = mesh.instance(workload).map(|instance| instance.mesh());
             matches!(mode, Some(MeshMode::Envoy | MeshMode::Grpc))
         };
-        let proxies = self.0.iter();
-        proxies.filter(move |(client, workload)| {
+        found.retain(|(workload, client)| {
             *client != LimitedClient::OldProxy || !has_agent(workload)
-        })
+        });
+        found
     }
+
+    fn proxies_of(&self, workload: &Name) -> impl Iterator<Item = &(Name, LimitedClient)> {
+        let first = (workload.clone(), LimitedClient::OldProxy);
+        let proxies = self.0.range(first..);
+        proxies.take_while(move |(name, _)| name == workload)
+    }
+}
+
+/// Returns at least the workloads that enforce a server policy, in the given or the stored version.
+/// Returns `None` for a policy of a whole namespace, and for other objects.
+pub fn possible_servers(mesh: &Mesh, object: &AnyObject) -> Option<BTreeSet<Name>> {
+    let key = object.key();
+    let policy = ServerPolicy::new(&key.name, object)?;
+    if policy.target().is_none() && policy.selector().is_none() {
+        return None;
+    }
+    let mut servers = mesh.workloads_under(&policy);
+    if let Some(stored) = mesh.server_policy(&key) {
+        servers.append(&mut mesh.workloads_under(&stored));
+    }
+    servers.extend(mesh.assigned_workloads(&key));
+    Some(servers)
 }
 
 impl EnforcementGap<'_> {

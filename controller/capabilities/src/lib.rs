@@ -41,7 +41,7 @@ pub use auth::unusable as unusable_authentication;
 pub use bypass::{Bypass, BypassFinder};
 pub use dependents::Dependents;
 pub use dialect::Dialect;
-pub use enforcement::{LimitedProxies, OVERLOAD_WARNING};
+pub use enforcement::{LimitedProxies, OVERLOAD_WARNING, possible_servers};
 pub use gaps::{can_have_gaps, may_have_gaps};
 pub use limited::{LimitedClient, is_recent_envoy};
 pub use peering::closed_exports::newly_closed_exports;

@@ -133,7 +133,7 @@ pub(super) fn unverified_claims(
         });
     let servers = servers(mesh, object).filter(|it| knows_workloads && !it.is_empty());
     let verifies_tokens = |server: &Name| {
-        let mut policies = mesh.policies_of(server).candidates.into_iter();
+        let mut policies = mesh.specific_policies_of(server).candidates.into_iter();
         policies.any(|policy| {
             policy.kind() == Kind::JwtPolicy
                 && mesh

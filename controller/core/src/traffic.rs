@@ -7,6 +7,8 @@
 
 mod resolve;
 mod view;
+mod inventory;
+mod names;
 mod series;
 mod slot;
 mod history;
@@ -14,19 +16,18 @@ mod workload;
 mod changes;
 mod query;
 mod table;
-mod inventory;
 mod tap;
 #[cfg(test)]
 mod tests;
 
-pub use inventory::inventory;
+pub use inventory::{inventory, labelled_workloads, selected_workloads};
 pub use query::{TrafficTotals, validate_request};
 pub use resolve::{FlowResolver, service_party, workload_party};
 pub use series::{Coverage, Series};
 pub use table::Reporter;
-pub use tap::TapSession;
 pub(crate) use tap::TapStream;
 pub use tap::validate_tap;
+pub use tap::{TapSession, TapWatch};
 pub use view::{TrafficAccess, Visibility};
 
 use std::sync::Arc;
@@ -156,9 +157,9 @@ impl Traffic {
         self.taps.start(self.state().mesh(), request, visibility)
     }
 
-    /// Returns the running taps.
-    pub fn taps(&self) -> watch::Receiver<Vec<Arc<TapSession>>> {
-        self.taps.subscribe()
+    /// Follows the taps that run on the proxy of a workload.
+    pub fn watch_taps(&self, workload: &Name) -> TapWatch {
+        self.taps.watch(workload)
     }
 
     /// Registers a stream of reports from a workload.

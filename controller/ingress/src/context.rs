@@ -1,6 +1,6 @@
 //! The objects around an Ingress: Services, ConfigMaps and the other Ingresses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
@@ -149,19 +149,46 @@ pub(super) struct Context<'a> {
     pub(super) environment: &'a dyn Environment,
     /// The namespace and the name of the Gateway.
     pub(super) gateway: (&'a str, &'a str),
-    /// All Ingresses, oldest first.
-    pub(super) sources: &'a [Source],
     pub(super) matcher: PathMatcher,
+    /// The namespace and the name of each Ingress.
+    names: BTreeSet<(&'a str, &'a str)>,
+    /// The indexes of the Ingresses that have a rule for each host.
+    by_host: BTreeMap<&'a str, Vec<usize>>,
 }
 
-impl Context<'_> {
+impl<'a> Context<'a> {
+    /// `sources` has all Ingresses, oldest first.
+    pub(super) fn new(
+        environment: &'a dyn Environment,
+        gateway: (&'a str, &'a str),
+        sources: &'a [Source],
+    ) -> Self {
+        let mut names = BTreeSet::new();
+        let mut by_host = BTreeMap::<&str, Vec<usize>>::new();
+        for (index, source) in sources.iter().enumerate() {
+            names.insert((source.namespace.as_str(), source.name.as_str()));
+            for host in source.rules.keys() {
+                by_host.entry(host).or_default().push(index);
+            }
+        }
+        Self {
+            environment,
+            gateway,
+            matcher: PathMatcher::default(),
+            names,
+            by_host,
+        }
+    }
+
+    /// Returns the indexes of the Ingresses that have a rule for a host, oldest first.
+    pub(super) fn ingresses_of(&self, host: &str) -> &[usize] {
+        self.by_host.get(host).map_or(&[], Vec::as_slice)
+    }
+
     /// Returns the routes for exactly this hostname that are not part of the translation.
     pub(super) fn other_routes(&self, hostname: &str) -> Vec<OtherRoute> {
         let mut routes = self.environment.other_routes(self.gateway, hostname);
-        routes.retain(|route| {
-            let is_input = |it: &Source| route.name() == (&*it.namespace, &*it.name);
-            !(route.is_ingress() && self.sources.iter().any(is_input))
-        });
+        routes.retain(|route| !(route.is_ingress() && self.names.contains(&route.name())));
         routes
     }
 

@@ -255,10 +255,9 @@ impl Merger<'_> {
             let locations = &mut self.hosts.0.entry(name.clone()).or_default().locations;
             if locations.iter().all(|other| other.pattern != root.pattern) {
                 locations.push(root.clone());
-                let mut older = self.members[..owner]
-                    .iter()
-                    .filter(|it| it.settings.canary.is_none());
-                if older.any(|it| it.source.rules.contains_key(name)) {
+                let all = self.context.ingresses_of(name).iter();
+                let mut older = all.take_while(|other| **other < owner);
+                if older.any(|other| self.members[*other].settings.canary.is_none()) {
                     let message =
                         format!("serves `{name}`, although an older Ingress has that host");
                     self.findings[owner].differ("spec.defaultBackend", message);

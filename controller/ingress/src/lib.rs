@@ -9,7 +9,8 @@
 //! Ingress could serve them without the refused one's authentication. `blocks` extends those paths
 //! to every request that the Ingress would have matched.
 //!
-//! `export` fits the objects to Gateway API's standard CRDs.
+//! `export` fits the objects to Gateway API's standard CRDs. `related` finds the Ingresses that one
+//! change concerns.
 
 mod class;
 mod findings;
@@ -32,6 +33,7 @@ mod backends;
 mod rules;
 mod routes;
 mod export;
+mod related;
 
 use serde_json::Value;
 
@@ -40,13 +42,13 @@ pub use class::{CONTROLLER_NAME, ClassMatch, class_name, class_of, gateway_of};
 pub use context::{Environment, OtherRoute, Reference, ServiceLookup};
 pub use export::for_standard_crds;
 pub use findings::{Finding, PROTECTION_GAP, Severity};
+pub use related::IngressLinks;
 pub use source::Input;
 
 use context::Context;
 use findings::Findings;
 use hosts::Hosts;
 use manifest::GatewayTarget;
-use matcher::PathMatcher;
 use member::{Member, MemberStatus};
 use source::Source;
 
@@ -99,15 +101,10 @@ pub fn translate(
     }
     sources.sort_by(|(_, one), (_, other)| one.age().cmp(&other.age()));
     let (positions, sources): (Vec<usize>, Vec<Source>) = sources.into_iter().unzip();
-    let context = Context {
-        environment,
-        gateway: gateway.name(),
-        sources: &sources,
-        matcher: PathMatcher::default(),
-    };
+    let context = Context::new(environment, gateway.name(), &sources);
     let read = |source| Member::read(source, &context);
     let mut members: Vec<Member<'_>> = sources.iter().map(read).collect();
-    member::spread_refusals(&mut members);
+    member::spread_refusals(&mut members, &context);
     // Each round demotes an Ingress, and one with the lowest status has no objects.
     let translations = loop {
         let mut findings: Vec<Findings> = members.iter().map(|it| it.findings.clone()).collect();

@@ -1,5 +1,7 @@
 //! One Ingress with its settings, and whether it is served.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use super::context::Context;
@@ -148,18 +150,18 @@ impl<'a> Member<'a> {
         }
     }
 
-    fn shares_host_with(&self, other: &Member<'_>) -> bool {
-        let mut hosts = other.source.rules.keys();
-        hosts.any(|host| self.source.rules.contains_key(host))
+    /// Returns whether it has settings that apply to the other Ingresses of its hosts too.
+    fn affects_whole_hosts(&self) -> bool {
+        !self.settings.snippets.locations.is_empty()
+            || self.settings.client_certificates.is_some()
+            || self.refused_host_restriction().is_some()
     }
 
-    /// Returns why an older Ingress keeps this one from validating the clients of a host.
+    /// Returns why an older Ingress of the same host keeps this one from validating its clients.
     fn conflict_with_older(&self, older: &Member<'_>) -> Option<&'static str> {
         let own = self.settings.client_certificates.as_ref()?;
         let theirs = older.settings.client_certificates.as_ref();
-        if !self.shares_host_with(older) {
-            None
-        } else if older.source.namespace != self.source.namespace {
+        if older.source.namespace != self.source.namespace {
             Some("is in another namespace")
         } else {
             theirs
@@ -173,7 +175,6 @@ impl<'a> Member<'a> {
     fn intrudes_on(&self, older: &Member<'_>) -> bool {
         !self.settings.snippets.locations.is_empty()
             && older.source.namespace != self.source.namespace
-            && self.shares_host_with(older)
     }
 
     /// Returns the hosts on which one of its paths is a regular expression.
@@ -224,13 +225,18 @@ impl<'a> Member<'a> {
 
 /// Refuses the Ingresses that rely on another's restriction of their host. A newer Ingress in
 /// another namespace has no such effect, so that it cannot disable a site.
-pub(super) fn spread_refusals(members: &mut [Member<'_>]) {
+pub(super) fn spread_refusals(members: &mut [Member<'_>], context: &Context<'_>) {
     for index in 0..members.len() {
-        let (older, rest) = members.split_at_mut(index);
-        let Some((member, newer)) = rest.split_first_mut() else {
-            return;
-        };
-        if let Some(other) = older.iter().find(|it| member.intrudes_on(it)) {
+        if !members[index].affects_whole_hosts() {
+            continue;
+        }
+        let hosts = members[index].source.rules.keys();
+        let neighbours =
+            BTreeSet::from_iter(hosts.flat_map(|it| context.ingresses_of(it)).copied());
+        let (before, rest) = members.split_at_mut(index);
+        let member = &mut rest[0];
+        let older = || neighbours.range(..index).map(|other| &before[*other]);
+        if let Some(other) = older().find(|it| member.intrudes_on(it)) {
             let message = format!(
                 "the older Ingress {} for the same host is in another namespace",
                 other.name()
@@ -239,10 +245,9 @@ pub(super) fn spread_refusals(members: &mut [Member<'_>]) {
             member.settings.snippets.locations.clear();
             member.block();
         }
-        let conflict = older
-            .iter()
-            .find_map(|it| Some((it.name(), member.conflict_with_older(it)?)));
-        if let Some((name, conflict)) = conflict {
+        let conflict = older().find_map(|it| Some((it, member.conflict_with_older(it)?)));
+        if let Some((other, conflict)) = conflict {
+            let name = other.name();
             let message = format!("the older Ingress {name} for the same host {conflict}");
             member.findings.refuse(CLIENT_CA, message);
             member.settings.client_certificates = None;
@@ -252,10 +257,11 @@ pub(super) fn spread_refusals(members: &mut [Member<'_>]) {
         let (name, Some(annotation)) = (member.name(), member.refused_host_restriction()) else {
             continue;
         };
-        let neighbours = older.iter_mut();
-        let neighbours = neighbours.filter(|it| it.source.namespace == member.source.namespace);
-        for other in neighbours.chain(newer) {
-            if member.shares_host_with(other) && !other.source.has_only_challenges() {
+        let namespace = &member.source.namespace;
+        for position in neighbours.into_iter().filter(|other| *other != index) {
+            let other = &mut members[position];
+            let is_exposed = position > index || other.source.namespace == *namespace;
+            if is_exposed && !other.source.has_only_challenges() {
                 let message =
                     format!("Ingress {name} has `{annotation}` for the same host, and is refused");
                 other.findings.refuse("spec.rules", message);

@@ -7,6 +7,7 @@
 
 mod changes;
 mod host_routes;
+mod neighbours;
 mod plan;
 mod polled;
 mod problems;

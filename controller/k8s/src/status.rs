@@ -12,12 +12,12 @@ pub(super) mod limited_proxies;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kube::api::ObjectMeta;
 use serde_json::{Value, json};
 use xds_api::maille::v1::Proxy;
 
 use crate::excluded::ExcludedNamespaces;
 use crate::sync::resource_index::{ParseOutcome, ResourceEntry, managed_elsewhere, messages};
+use crate::sync::resource_metadata::ResourceMetadata;
 use crate::translate::reference_grant::GATEWAY_API;
 use crate::translate::routes::{self, CONTROLLER_NAME};
 use controller_capabilities::Audience;
@@ -332,7 +332,7 @@ fn object_status(key: &ObjectKey, entry: &ResourceEntry, state: &State) -> Optio
 fn to_json(
     conditions: Vec<Condition>,
     before: &Value,
-    metadata: &ObjectMeta,
+    metadata: &ResourceMetadata,
     now: &str,
 ) -> Vec<Value> {
     let before = before.as_array().into_iter().flatten();

@@ -3,8 +3,12 @@
 //! `sources` produces watch events, `session` applies them to `resource_index` and `pending`, and
 //! `pending` diffs the observed objects against the committed state. `certificates` fetches the
 //! Secrets and ConfigMaps of gateways, and `parking` sets aside the changes that wait for servers.
+//!
+//! Pods are too many to wait for their list. `pod_sources` watches them from the previous leader's
+//! `checkpoint` while it lists them, and `pod_order` merges the two.
 
 mod certificates;
+mod checkpoint;
 pub(super) mod compact;
 mod etcd_restore;
 mod finalize;
@@ -12,8 +16,10 @@ mod gateway_sources;
 mod metrics;
 mod parking;
 pub(super) mod pending;
-mod pod_list;
+mod pod_order;
+mod pod_sources;
 pub(super) mod resource_index;
+pub(super) mod resource_metadata;
 mod session;
 mod sources;
 mod watch_set;
@@ -39,6 +45,7 @@ use controller_model::{ApplyResult, Command, Observe, Proposal, State};
 
 pub use metrics::K8sSyncMetrics;
 use pending::PendingChanges;
+use pod_order::PodOrder;
 use session::SyncSession;
 
 /// Delay after a failed proposal.
@@ -127,7 +134,7 @@ impl K8sSyncer {
         }
     }
 
-    /// Syncs during one Raft term. Starts with a full list, and lists again after an etcd restore.
+    /// Syncs during one Raft term. Starts again after an etcd restore.
     async fn run_term(&self, term: u64) {
         let mut states = self.log.state();
         // Read barrier: lists are diffed against the state, which must include all writes of
@@ -144,11 +151,16 @@ impl K8sSyncer {
         else {
             return;
         };
+        let checkpoint = states.borrow().pod_checkpoint();
         let mut version = etcd_restore::newest_version(&committed_state(&states));
+        // A watch from a version that the restored storage has not reached would stay silent.
+        version = version.max(checkpoint.map_or(0, |it| it.resume_from.max(it.newest)));
         let mut pending = PendingChanges::default();
+        let mut pod_order = checkpoint.map(PodOrder::resume).unwrap_or_default();
         loop {
             let mut session = SyncSession::new(self, term, trust_domain.clone());
             session.pending = pending;
+            session.pod_order = pod_order;
             let deployed = watch::Sender::default();
             let (limited, entries) = (watch::Sender::default(), session.entries.subscribe());
             let status_writer = StatusWriter {
@@ -180,6 +192,7 @@ impl K8sSyncer {
             version = restored;
             let newest = etcd_restore::newest_version(&committed_state(&states));
             pending = PendingChanges::after_restore(newest);
+            pod_order = PodOrder::default();
         }
     }
 

@@ -191,11 +191,6 @@ pub(super) fn locality(node: &core::Node) -> String {
     }
 }
 
-/// Returns the name of a pod's node.
-pub(super) fn node(pod: &core::Pod) -> Option<&str> {
-    pod.spec.as_ref()?.node_name.as_deref()
-}
-
 /// Translates a pod, unless it has terminated. A pod without an address is included only if it has
 /// a sidecar, which may request its config before the kubelet reports the address.
 pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option<Instance> {
@@ -253,7 +248,7 @@ pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option
         locality: locality.to_owned(),
         identity: if has_proxy { identity } else { String::new() },
         generation: 0,
-        envoy: (mesh == MeshMode::Envoy).then(|| envoy_listeners(&addresses)),
+        envoy: (mesh == MeshMode::Envoy).then(|| Box::new(envoy_listeners(&addresses))),
         other_ports: Some(health as i32),
         source: Some(source(&pod.metadata)?),
         access_log: access_log

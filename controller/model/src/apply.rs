@@ -18,9 +18,8 @@ mod tokens;
 use std::sync::Arc;
 
 use super::{
-    ApplyResult, Command, ObjectOutcome, Proposal, Rejection, RejectionCode, State, WriteOutcome,
-    limits::{MAX_CACHED_RESPONSES, MAX_EXPIRIES_PER_ENTRY, RESPONSE_TTL_ENTRIES},
-    state::ClientSession,
+    ApplyResult, Command, Proposal, Rejection, RejectionCode, State,
+    limits::MAX_EXPIRIES_PER_ENTRY, response::cache::ClientSession,
 };
 
 /// The number of instances above which [`State::replay`] omits pods from the change log.
@@ -143,6 +142,7 @@ impl State {
             Command::RecordBackup => {
                 // The state's own clock stays in the future after a leader's was wrong.
                 self.last_backup = proposal.time_millis / 1000;
+                self.rotations = crate::Rotations::default();
                 Ok(ApplyResult::default())
             }
             Command::Tick => Ok(ApplyResult::default()),
@@ -166,12 +166,12 @@ impl State {
     }
 
     fn cached_response(&self, proposal: &Proposal) -> Option<ApplyResult> {
-        let client = self.clients.get(&proposal.client)?;
+        let client = self.responses.get(&proposal.client)?;
         if proposal.sequence > client.sequence {
             return None;
         }
         if proposal.sequence == client.sequence {
-            return Some(client.applied.clone());
+            return Some(client.response());
         }
         let message = format!(
             "write {} from this client was already applied, and its result is no longer available because write {} followed it",
@@ -184,36 +184,9 @@ impl State {
     }
 
     fn cache_response(&mut self, proposal: &Proposal, applied: &ApplyResult) {
-        if proposal.client.is_empty() {
-            return;
-        }
-        // Omit unchanged objects. Reapplying a whole mesh would otherwise cache ten thousand of
-        // them.
-        let mut applied = applied.clone();
-        let unchanged = |object: &ObjectOutcome| object.outcome() == WriteOutcome::Unchanged;
-        applied.objects.retain(|object| !unchanged(object));
-        let client = ClientSession {
-            sequence: proposal.sequence,
-            log_index: self.log_index,
-            applied,
-        };
-        if let Some(previous) = self
-            .clients
-            .insert(proposal.client.clone(), Arc::new(client))
-        {
-            self.clients_by_index
-                .remove(&(previous.log_index, proposal.client.clone()));
-        }
-        self.clients_by_index
-            .insert((self.log_index, proposal.client.clone()));
-        if self.clients.len() > MAX_CACHED_RESPONSES {
-            self.evict_oldest_client();
-        }
-    }
-
-    fn evict_oldest_client(&mut self) {
-        if let Some((_, client)) = self.clients_by_index.remove_min() {
-            self.clients.remove(&client);
+        if !proposal.client.is_empty() {
+            let session = ClientSession::new(proposal.sequence, self.log_index, applied);
+            self.responses.insert(&proposal.client, session);
         }
     }
 
@@ -239,13 +212,6 @@ impl State {
         self.expire_tokens(now);
         self.expire_issuers(now);
         self.expire_revocations(now);
-        for _ in 0..MAX_EXPIRIES_PER_ENTRY {
-            match self.clients_by_index.get_min() {
-                Some((log_index, _)) if log_index + RESPONSE_TTL_ENTRIES <= self.log_index => {
-                    self.evict_oldest_client()
-                }
-                _ => break,
-            }
-        }
+        self.responses.expire(self.log_index);
     }
 }

@@ -117,7 +117,9 @@ pub(super) fn decode_strict<M: Message + Default>(
     what: &'static str,
 ) -> Result<M, DecodeError> {
     let length = bytes.len();
-    let message = M::decode(bytes).map_err(|source| DecodeError::malformed(what, source))?;
+    // Decoding a slice copies each field. A stored `Bytes` would otherwise share its buffer, and so
+    // keep a whole log entry in memory.
+    let message = M::decode(&bytes[..]).map_err(|source| DecodeError::malformed(what, source))?;
     if message.encoded_len() < length {
         return Err(DecodeError::UnknownFields(what));
     }

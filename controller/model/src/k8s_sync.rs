@@ -6,6 +6,9 @@
 
 use super::{Instance, Kind, Name, ObjectKey, State};
 
+/// The feature level from which the leader stores a [`PodCheckpoint`].
+pub const POD_CHECKPOINT_LEVEL: u32 = 6;
+
 /// The identity and version of a Kubernetes object.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct K8sSource {
@@ -15,6 +18,19 @@ pub struct K8sSource {
     /// `metadata.resourceVersion`, which increases with every change.
     #[prost(uint64, tag = "2")]
     pub version: u64,
+}
+
+/// The resource versions with which the next leader continues the watch of pods.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct PodCheckpoint {
+    /// Every event that the watch has delivered up to this version is committed. The next list
+    /// repairs those that the API server no longer had.
+    #[prost(uint64, tag = "1")]
+    pub resume_from: u64,
+    /// No committed change of a pod, including a deletion, is newer than this. An earlier event may
+    /// therefore be outdated.
+    #[prost(uint64, tag = "2")]
+    pub newest: u64,
 }
 
 /// A batch of differences between Kubernetes and the committed state. Each item is applied or
@@ -41,6 +57,10 @@ pub struct Observe {
     /// Deleted or terminated pods.
     #[prost(message, repeated, tag = "7")]
     pub deleted_pods: Vec<Name>,
+    /// Replaces the stored checkpoint. It is no item, and does not advance the mesh index. From
+    /// [`POD_CHECKPOINT_LEVEL`].
+    #[prost(message, optional, tag = "8")]
+    pub pod_checkpoint: Option<PodCheckpoint>,
 }
 
 /// An object translated from Kubernetes.

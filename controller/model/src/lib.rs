@@ -8,6 +8,7 @@
 //! advances the *mesh index*. Tokens, issuance records, sealed secrets, members and the cached
 //! responses to writes do not.
 
+pub mod heap;
 pub(crate) mod response;
 pub(crate) mod apply;
 pub mod attachment;
@@ -35,7 +36,7 @@ pub use command::{Command, Proposal};
 pub use controller_resources::{
     AnyObject, Kind, Name, ObjectKey, in_namespace, kinds, limits, manifest,
 };
-pub use k8s_sync::{K8sSource, ManagedBy, Observe, ObservedObject};
+pub use k8s_sync::{K8sSource, ManagedBy, Observe, ObservedObject, PodCheckpoint};
 pub(crate) use mesh::ObjectTable;
 pub use mesh::{Affected, InstanceEntry, Mesh, MeshChange, ObjectEntry};
 pub use policies::index::specs;
@@ -47,12 +48,13 @@ pub use security::revocation::Revocation;
 pub(crate) use security::revocation::Revocations;
 pub use security::root_request::{RootRequest, SetRootRequest};
 pub use security::token::{InvalidToken, TokenPurpose, TokenRecord};
-pub use security::trust::{Issuer, Root, RootPhase, SealedSecret};
+pub use security::trust::{Issuer, Root, RootPhase, Rotations, SealedSecret};
 pub use services::endpoint::ServiceEndpoint;
 pub use services::instance::{
     EnvoyListeners, Health, HostPort, Instance, InstancePort, MeshMode, Owner, Protocol,
 };
 pub use services::labels::Labels;
+pub use snapshot::records::{BackupRecords, remove_archived_records};
 pub use state::{Member, State};
 
 /// The feature level of an empty state.

@@ -29,7 +29,12 @@ use super::{
     },
     rollout::Rollout,
     security::acme::AcmeEntry,
-    services::{exposure::ExposureIndex, labels::LabelIndex, selectors::SelectorIndex, vip::Vip},
+    services::{
+        exposure::ExposureIndex,
+        labels::{LabelIndex, SelectorLabelIndex},
+        selectors::SelectorIndex,
+        vip::Vip,
+    },
 };
 
 pub use affected::Affected;
@@ -108,7 +113,7 @@ pub struct Mesh {
     /// Derived from `services`, to find those that select a workload.
     pub(super) selectors: SelectorIndex<Name>,
     /// Derived from `services`, to find those whose selector has some labels.
-    pub(super) selector_labels: LabelIndex,
+    pub(super) selector_labels: SelectorLabelIndex,
     /// Derived from the policies, routes and `workloads`.
     pub(super) policy_index: PolicyIndex,
     /// Derived from `instances`: how many each namespace has in each mode.
@@ -373,8 +378,7 @@ impl Mesh {
             self.selectors
                 .insert(&service.namespace, &spec.selector, service);
         }
-        self.selector_labels
-            .insert(&Arc::new(service.clone()), spec.selector.clone().into());
+        self.selector_labels.insert(service, &spec.selector);
     }
 
     /// Removes a Service's selector and Kubernetes addresses from the indexes.
@@ -385,8 +389,7 @@ impl Mesh {
         self.exposure.remove_service(service, &entry.object.spec);
         let selector = &entry.object.spec.selector;
         self.selectors.remove(&service.namespace, selector, service);
-        self.selector_labels
-            .remove(&Arc::new(service.clone()), selector.clone().into());
+        self.selector_labels.remove(service, selector);
         let index_key = (entry.changed_at, service.clone());
         let addresses = entry.object.spec.cluster_ips.iter().copied();
         multimap::remove(&mut self.cluster_ips, addresses, &index_key);

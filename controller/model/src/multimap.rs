@@ -30,6 +30,14 @@ impl<V: Ord + Clone> ValueSet<V> {
         }
     }
 
+    pub(crate) fn contains(&self, value: &V) -> bool {
+        match self {
+            Self::One(only) => only == value,
+            Self::Few(values) => values.contains(value),
+            Self::Many(values) => values.contains(value),
+        }
+    }
+
     pub(crate) fn iter(&self) -> <&Self as IntoIterator>::IntoIter {
         self.into_iter()
     }

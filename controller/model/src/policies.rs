@@ -3,6 +3,7 @@
 pub(super) mod backend_tls;
 pub mod egress;
 pub(crate) mod auth;
+mod blanket;
 pub mod defaults;
 pub mod displacement;
 pub(super) mod fault_expiry;

@@ -1,5 +1,7 @@
 //! The result of applying a command. It is cached, so that a retried write gets the same response.
 
+pub(crate) mod cache;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 

@@ -9,7 +9,7 @@ pub mod instance;
 pub(crate) mod labels;
 pub mod pod;
 pub mod scope;
-pub(crate) mod selectors;
+pub mod selectors;
 pub mod slices;
 mod stopped_hosts;
 pub mod vip;

@@ -4,6 +4,7 @@
 //! The last row counts the others, to detect truncation. The storage layer adds checksums.
 
 mod rows;
+pub(crate) mod records;
 
 use std::{io::Read, sync::Arc};
 
@@ -19,8 +20,8 @@ use super::{
     codec::{DecodeError, check_enum, decode_strict, expect_version},
     command::{check_handover, check_instance_enums},
     policies::key_sets::KeySet,
+    response::cache::ClientSession,
     rollout::Rollout,
-    state::ClientSession,
 };
 
 use rows::{
@@ -211,9 +212,7 @@ impl State {
             }
             table::ISSUANCE_RECORD => {
                 let record: IssuanceRecord = decode_strict(payload, "an issuance record")?;
-                self.issuance
-                    .records
-                    .insert(record.number, Arc::new(record));
+                self.issuance.insert(record);
             }
             table::MEMBER => {
                 let member: Member = decode_strict(payload, "a member")?;
@@ -336,7 +335,10 @@ impl State {
         self.vip_pool.next_v4 = row.next_vip_v4;
         self.vip_pool.next_v6 = row.next_vip_v6;
         self.observed_term = row.observed_term;
+        self.pod_checkpoint = row.pod_checkpoint;
         self.last_backup = row.last_backup;
+        self.rotations.secrets = row.secrets_rotated_at;
+        self.rotations.root = row.root_rotated_at;
         self.founding_id = row.founding_id.into();
         self.retired_roots = row.retired_roots.into();
         self.issuance.restored_after = row.restored_after;
@@ -352,14 +354,8 @@ impl State {
 
     fn load_client(&mut self, row: ClientRow) -> Result<(), DecodeError> {
         let applied = ApplyResult::decode(row.applied)?;
-        self.clients_by_index
-            .insert((row.log_index, row.client.clone()));
-        let client = ClientSession {
-            sequence: row.sequence,
-            log_index: row.log_index,
-            applied,
-        };
-        self.clients.insert(row.client, Arc::new(client));
+        let session = ClientSession::new(row.sequence, row.log_index, &applied);
+        self.responses.insert(&row.client, session);
         Ok(())
     }
 }
@@ -461,7 +457,10 @@ fn state_rows(state: &State) -> impl Iterator<Item = EncodedRow> + '_ {
         next_vip_v4: state.vip_pool.next_v4,
         next_vip_v6: state.vip_pool.next_v6,
         observed_term: state.observed_term,
+        pod_checkpoint: state.pod_checkpoint,
         last_backup: state.last_backup,
+        secrets_rotated_at: state.rotations.secrets,
+        root_rotated_at: state.rotations.root,
         founding_id: state.founding_id.to_string(),
         retired_roots: state.retired_roots.to_vec(),
         restored_after: state.issuance.restored_after,
@@ -480,11 +479,11 @@ fn state_rows(state: &State) -> impl Iterator<Item = EncodedRow> + '_ {
         import: VipRow::new(name, vip),
         released: *released,
     });
-    let clients = state.clients.iter().map(|(client, cached)| ClientRow {
-        client: client.clone(),
+    let clients = state.responses.iter().map(|(client, cached)| ClientRow {
+        client: client.to_owned(),
         sequence: cached.sequence,
         log_index: cached.log_index,
-        applied: cached.applied.encode(),
+        applied: cached.encoded_response(),
     });
     mesh_rows(&state.mesh)
         .chain([row(table::STATE, &header)])

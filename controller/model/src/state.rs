@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
+use super::response::cache::ResponseCache;
 use super::security::acme::AcmeAccount;
 use super::{
     ApplyResult, FIRST_LEVEL, IssuanceRecord, Issuer, K8sSource, Mesh, Name, ObjectKey,
-    SealedSecret, TokenRecord, change_log::ChangeLog, security::issuance::IssuanceLog,
-    services::vip::VipPool,
+    PodCheckpoint, SealedSecret, TokenRecord, change_log::ChangeLog,
+    security::issuance::IssuanceLog, services::vip::VipPool,
 };
 
 /// The state after one log entry. Cheap to clone.
@@ -34,13 +35,13 @@ pub struct State {
     pub(super) issuance: IssuanceLog,
     pub(super) members: OrdMap<u64, Arc<Member>>,
     pub(super) last_backup: u64,
+    pub(super) rotations: super::Rotations,
     /// The latest term in which Kubernetes was synced.
     pub(super) observed_term: u64,
+    pub(super) pod_checkpoint: Option<PodCheckpoint>,
     /// The Kubernetes source of each synced object.
     pub(super) observed: OrdMap<ObjectKey, K8sSource>,
-    pub(super) clients: OrdMap<String, Arc<ClientSession>>,
-    /// Derived from `clients`, in order of eviction.
-    pub(super) clients_by_index: OrdSet<(u64, String)>,
+    pub(super) responses: ResponseCache,
     pub(super) changes: ChangeLog,
 }
 
@@ -76,14 +77,6 @@ pub struct Member {
     pub max_level: u32,
 }
 
-/// A client's last write and its cached response.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct ClientSession {
-    pub(super) sequence: u64,
-    pub(super) log_index: u64,
-    pub(super) applied: ApplyResult,
-}
-
 impl Default for State {
     fn default() -> Self {
         Self {
@@ -108,10 +101,11 @@ impl Default for State {
             issuance: IssuanceLog::default(),
             members: OrdMap::new(),
             last_backup: 0,
+            rotations: super::Rotations::default(),
             observed_term: 0,
+            pod_checkpoint: None,
             observed: OrdMap::new(),
-            clients: OrdMap::new(),
-            clients_by_index: OrdSet::new(),
+            responses: ResponseCache::default(),
             changes: ChangeLog::default(),
         }
     }
@@ -205,6 +199,11 @@ impl State {
         self.last_backup
     }
 
+    /// Returns the rotations since the last backup.
+    pub const fn rotations(&self) -> super::Rotations {
+        self.rotations
+    }
+
     /// Returns each controller's advertised xDS address.
     pub fn xds_addresses(&self) -> Vec<String> {
         let members = self.members.values();
@@ -217,15 +216,25 @@ impl State {
         self.observed_term
     }
 
+    /// Returns where the next leader continues the watch of pods, or `None` if it must list first.
+    pub const fn pod_checkpoint(&self) -> Option<PodCheckpoint> {
+        self.pod_checkpoint
+    }
+
     /// Returns the Kubernetes source of each synced object.
     pub const fn observed(&self) -> &OrdMap<ObjectKey, K8sSource> {
         &self.observed
     }
 
     /// Returns the cached result of an applied write, so that a retry need not be proposed.
-    pub fn cached_result(&self, client: &str, sequence: u64) -> Option<&ApplyResult> {
-        let session = self.clients.get(client)?;
-        (session.sequence == sequence).then_some(&session.applied)
+    pub fn cached_result(&self, client: &str, sequence: u64) -> Option<ApplyResult> {
+        let session = self.responses.get(client)?;
+        (session.sequence == sequence).then(|| session.response())
+    }
+
+    /// Returns the cached responses.
+    pub const fn responses(&self) -> &ResponseCache {
+        &self.responses
     }
 
     /// Returns the initial state of a new cluster that is restored from this one.
@@ -243,15 +252,17 @@ impl State {
         state.mesh.rollout = None;
         state.mesh.expire_faults(0);
         state.members.clear();
-        state.clients.clear();
-        state.clients_by_index.clear();
+        state.responses = ResponseCache::default();
         state.issuers.clear();
         // Raft terms restart in the new cluster.
         state.observed_term = 0;
+        // The new cluster may run on another Kubernetes, whose versions are unrelated.
+        state.pod_checkpoint = None;
         state.issuance.restored_after = self.issuance.count;
         // Only a restore changes the cluster id. Its backup was recorded after it was taken.
         if cluster_id != self.cluster_id() {
             state.last_backup = self.time_millis / 1000;
+            state.rotations = super::Rotations::default();
         }
         state
     }

@@ -10,6 +10,7 @@ mod golden;
 mod key_sets;
 mod mtls_port;
 mod observe;
+mod pod_checkpoint;
 mod pods;
 mod properties;
 mod revocation;

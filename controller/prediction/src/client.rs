@@ -97,6 +97,16 @@ impl Client {
 
     /// Returns a named workload, or else one pod of an owner, preferably a meshed one.
     pub(crate) fn of_selector(mesh: &Mesh, selector: &TrafficSelector) -> Option<Self> {
+        let all = in_namespace(mesh.instances(), &selector.namespace).map(|(_, it)| &it.instance);
+        Self::among(mesh, selector, all)
+    }
+
+    /// Like [`Self::of_selector`]. `pods` includes all those of the owner.
+    pub(crate) fn among<'a>(
+        mesh: &Mesh,
+        selector: &TrafficSelector,
+        pods: impl Iterator<Item = &'a Instance>,
+    ) -> Option<Self> {
         let name = Name::new(&*selector.namespace, &*selector.name);
         if matches!(&*selector.kind, "" | "Workload") {
             if let Some(instance) = mesh.instance(&name) {
@@ -116,8 +126,7 @@ impl Client {
                     && (selector.kind.is_empty() || selector.kind == owner.kind)
             })
         };
-        let all = in_namespace(mesh.instances(), &selector.namespace).map(|(_, it)| &it.instance);
-        let pod = all
+        let pod = pods
             .filter(is_owned)
             .min_by_key(|it| it.mesh() == MeshMode::None)?;
         Some(Self::of_instance(mesh, pod))

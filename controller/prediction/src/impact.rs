@@ -1,6 +1,7 @@
 //! What a change does to the flows of the traffic statistics.
 
 mod flows;
+mod scope;
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -20,8 +21,14 @@ const MAX_CHANGES: usize = 1_000;
 /// Smaller differences of a share are rounding errors.
 const MIN_SHARE: f64 = 1e-9;
 
-/// Builds the query for the flows that [`impact`] evaluates.
-pub fn traffic_request(window_seconds: u32) -> TrafficRequest {
+/// Builds the query for at least the flows that a change may affect, which [`impact`] evaluates.
+/// Returns `None` if there can be none.
+pub fn traffic_request(meshes: [&Mesh; 2], window_seconds: u32) -> Option<TrafficRequest> {
+    let any_of = match scope::affected_parties(meshes) {
+        Some(selectors) if selectors.is_empty() => return None,
+        Some(selectors) => selectors,
+        None => Vec::new(),
+    };
     let dimensions = [
         Dimension::Security,
         Dimension::Service,
@@ -29,14 +36,15 @@ pub fn traffic_request(window_seconds: u32) -> TrafficRequest {
         Dimension::Operation,
         Dimension::Authorization,
     ];
-    TrafficRequest {
+    Some(TrafficRequest {
         window_seconds,
+        any_of,
         perspective: Perspective::NativeClient.into(),
         clients: Granularity::Owner.into(),
         servers: Granularity::Owner.into(),
         group_by: dimensions.map(Into::into).into(),
         ..TrafficRequest::default()
-    }
+    })
 }
 
 /// Evaluates each flow before and after a change.

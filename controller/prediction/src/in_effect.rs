@@ -8,7 +8,6 @@ use xds_api::maille::v1::{AppliedObject, InEffectResponse};
 use crate::cause::Cause;
 use crate::configs::{Configs, View};
 use controller_model::gateway::resolve;
-use controller_model::policies::policy_attachment::target_key;
 use controller_model::{Kind, Mesh, Name, ObjectKey};
 use controller_xds::allow_policies;
 
@@ -124,20 +123,12 @@ fn add_service(mesh: &Mesh, service: &Name, found: &mut Scopes) {
             );
         }
     }
-    for route in mesh
-        .routes_in(&service.namespace)
-        .filter(|it| mesh.has_service_parent(it))
-    {
-        let backends = mesh.backends_of(&route);
-        if backends
-            .iter()
-            .any(|(.., it)| it.service(&route.name) == *service)
-        {
-            for parent in mesh
-                .services_routed_by(&route)
-                .iter()
-                .filter(|it| *it != service)
-            {
+    for route in mesh.routes_to(service) {
+        if route.name.namespace != service.namespace {
+            continue;
+        }
+        for parent in mesh.services_routed_by(route) {
+            if parent != *service {
                 found.add(
                     Cause::new(route.kind(), &route.name),
                     &format!("from the Service {parent}"),
@@ -218,22 +209,17 @@ fn add_gateway(mesh: &Mesh, key: &ObjectKey, found: &mut Scopes) {
             );
         }
     }
-    for kind in GATEWAY_KINDS {
-        for (name, _) in mesh.list_stored(kind) {
-            let policy = ObjectKey::new(kind, name.clone());
-            let Some(target) = mesh.any_policy_target(&policy) else {
-                continue;
-            };
-            let object = target_key(name, target);
-            if targets.contains(&object) && mesh.conflicted_condition(&policy).is_none() {
-                let section = target
-                    .section_name
-                    .as_ref()
-                    .map(|it| format!(", section {it}"));
-                found.add(
-                    Cause::new(kind, name),
-                    &format!("{object}{}", section.unwrap_or_default()),
-                );
+    for object in &targets {
+        for policy in mesh.policies_targeting(object) {
+            if GATEWAY_KINDS.contains(&policy.kind())
+                && let Some(target) = mesh.any_policy_target(policy)
+                && mesh.conflicted_condition(policy).is_none()
+            {
+                let scope = match &target.section_name {
+                    Some(section) => format!("{object}, section {section}"),
+                    None => object.to_string(),
+                };
+                found.add(Cause::new(policy.kind(), &policy.name), &scope);
             }
         }
     }

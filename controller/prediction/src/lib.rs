@@ -25,7 +25,9 @@ pub use proxies::Proxies;
 pub use recent::Call;
 pub use walk::Context;
 
-use controller_model::{Mesh, MeshMode};
+use std::collections::BTreeSet;
+
+use controller_model::{Mesh, MeshMode, Name};
 use xds_api::maille::v1::{Explanation, WhyRequest};
 
 /// What would happen to a request.
@@ -35,6 +37,8 @@ pub struct Prediction {
     pub explanation: Explanation,
     /// The flows that show what has happened to such requests, if there can be any.
     pub call: Option<Call>,
+    /// The workloads whose proxies handle the request. [`Proxies::lag`] says which of them lag.
+    pub workloads: BTreeSet<Name>,
 }
 
 /// Predicts what happens to a request.
@@ -65,6 +69,7 @@ pub fn explain(
     Ok(Prediction {
         explanation,
         call: trace.call,
+        workloads: trace.workloads,
     })
 }
 

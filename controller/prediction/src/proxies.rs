@@ -7,7 +7,7 @@ use xds_api::maille::v1::Proxy;
 use controller_capabilities::LimitedProxies;
 use controller_model::Name;
 
-/// The xDS streams of all controllers.
+/// Some xDS streams of all controllers. A prediction needs those that cannot enforce everything.
 #[derive(Debug, Default)]
 pub struct Proxies {
     /// By `<namespace>/<workload>`. An Envoy and its agent have one each.
@@ -38,7 +38,7 @@ impl Proxies {
     }
 
     /// Says why a workload's proxy may have an older configuration.
-    pub(crate) fn lag(&self, workload: &Name) -> Option<String> {
+    pub fn lag(&self, workload: &Name) -> Option<String> {
         let state = self.of(workload).iter().find_map(|it| {
             if it.controller.is_empty() {
                 Some("is not connected to a controller".to_owned())

@@ -8,10 +8,10 @@ use http::request::Parts;
 use xds_api::maille::v1::flow::Protocol;
 use xds_api::maille::v1::traffic_request::{Dimension, Perspective};
 use xds_api::maille::v1::{Flow, TrafficRequest, TrafficResponse, TrafficSelector, WhyStep};
-use xds_api::traffic::{ID_PLACEHOLDER, REST_PLACEHOLDER};
+use xds_api::traffic::{ID_PLACEHOLDER, MAX_SELECTORS, REST_PLACEHOLDER};
 
 use crate::client::Client;
-use controller_model::Mesh;
+use controller_model::{Mesh, Name};
 
 /// Covers the time from a failure to the question, and soon forgets a failure that is repaired.
 const WINDOW_MINUTES: u32 = 5;
@@ -34,8 +34,8 @@ pub struct Call {
 enum Destination {
     /// A Service port, `<namespace>/<name>:<port>`, that a workload or an owner's pods call.
     Service(String, TrafficSelector),
-    /// A gateway's rule, `<namespace>/<route>#<rule>`, and the namespace of its backend.
-    Route(String, String),
+    /// A gateway's rule, `<namespace>/<route>#<rule>`, and the Services of its backends.
+    Route(String, Vec<Name>),
 }
 
 /// The counts of some flows.
@@ -66,12 +66,15 @@ impl Call {
         Some(Self::new(Destination::Service(service, from), head))
     }
 
-    /// Returns the call of any client through a gateway's rule, which has a backend in `namespace`.
-    pub(crate) fn to_route(rule: &str, namespace: &str, head: Option<&Parts>) -> Self {
-        Self::new(
-            Destination::Route(rule.to_owned(), namespace.to_owned()),
+    /// Returns the call of any client through a gateway's rule, unless it has no backend.
+    pub(crate) fn to_route(rule: &str, backends: Vec<Name>, head: Option<&Parts>) -> Option<Self> {
+        if backends.is_empty() {
+            return None;
+        }
+        Some(Self::new(
+            Destination::Route(rule.to_owned(), backends),
             head,
-        )
+        ))
     }
 
     fn new(destination: Destination, head: Option<&Parts>) -> Self {
@@ -104,12 +107,14 @@ impl Call {
         };
         match &self.destination {
             Destination::Service(_, from) => request.from = Some(from.clone()),
-            Destination::Route(_, namespace) => {
-                request.to = Some(TrafficSelector {
-                    namespace: namespace.clone(),
-                    kind: "Service".to_owned(),
-                    name: String::new(),
-                });
+            Destination::Route(_, backends) => {
+                for backend in backends.iter().take(MAX_SELECTORS) {
+                    request.any_of.push(TrafficSelector {
+                        namespace: backend.namespace.clone(),
+                        kind: "Service".to_owned(),
+                        name: backend.name.clone(),
+                    });
+                }
             }
         }
         request

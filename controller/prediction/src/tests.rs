@@ -3,7 +3,9 @@
 
 mod shop;
 mod differences;
+mod in_effect;
 mod questions;
+mod scope;
 mod traffic;
 
 use std::time::SystemTime;

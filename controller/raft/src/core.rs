@@ -16,6 +16,7 @@ use super::leadership::progress::FollowerProgress;
 use super::recovery::divergence::DivergenceCheck;
 use super::settings::RaftSettings;
 use super::settings::Timing;
+use super::storage::issuance_gaps::ArchiveGaps;
 use super::storage::log_store::LogStore;
 use super::storage::state_machine::StateMachine;
 use super::transport::network::Network;
@@ -27,6 +28,7 @@ use controller_store::directory::DataDirectory;
 use controller_store::log::{LogEngine, LogOptions, Position, log_dir};
 use controller_store::snapshot::SnapshotStore;
 use controller_store::table::Tables;
+use controller_store::table_repair::{self, IncompleteMarker};
 
 pub(super) type Engine = openraft::Raft<Types, StateMachine>;
 pub(super) type EngineMetrics = openraft::RaftMetrics<Types>;
@@ -36,6 +38,7 @@ pub(super) type EngineMetrics = openraft::RaftMetrics<Types>;
 pub struct Stores {
     pub(super) log: Arc<dyn LogEngine>,
     pub(super) tables: Arc<Tables>,
+    pub(super) incomplete: Arc<IncompleteMarker>,
     pub(super) snapshots: SnapshotStore,
 }
 
@@ -69,6 +72,7 @@ pub struct RaftNode {
     pub(super) leader_stream_broken: Notify,
     pub(super) progress: Mutex<FollowerProgress>,
     pub(super) losses: Mutex<LeadershipLosses>,
+    pub(super) archive_gaps: Mutex<ArchiveGaps>,
     pub(super) timing: Timing,
 }
 
@@ -89,39 +93,45 @@ impl Stores {
             )
         };
         let snapshots = SnapshotStore::open(&path.join("snapshots"), fs.clone())?;
-        let tables = Tables::open(&path.join("tables"), fs, settings.on_failure.clone())?;
         let log = (settings.open_log.0)(options)?;
-        let stores = Self {
+        check_coverage(path, log.as_ref(), &snapshots)?;
+        // The tables come last, so that a directory that is rejected stays unchanged.
+        let (tables, incomplete) =
+            table_repair::open_or_rebuild(&path.join("tables"), fs, &settings.on_failure)?;
+        Ok(Self {
             log,
             tables: Arc::new(tables),
+            incomplete: Arc::new(incomplete),
             snapshots,
-        };
-        stores.validate(path)?;
-        Ok(stores)
+        })
     }
 
     /// Returns the last stored position. A snapshot installed just before exit may be ahead of the
     /// log.
     pub(super) fn last_position(&self) -> Position {
-        let covered = self.snapshot_position();
+        let covered = snapshot_position(&self.snapshots);
         self.log.state().last.max(covered).unwrap_or_default()
     }
+}
 
-    fn snapshot_position(&self) -> Option<Position> {
-        self.snapshots.current()?.header().position
-    }
+fn snapshot_position(snapshots: &SnapshotStore) -> Option<Position> {
+    snapshots.current()?.header().position
+}
 
-    /// Checks that a snapshot covers all purged entries.
-    fn validate(&self, path: &std::path::Path) -> Result<(), StoreError> {
-        let purged = self.log.state().purged.map_or(0, |purged| purged.index);
-        if purged > self.snapshot_position().map_or(0, |covered| covered.index) {
-            let message = format!(
-                "the log starts after entry {purged}, but no readable snapshot covers the entries up to it"
-            );
-            return Err(StoreError::corrupt(&path.join("snapshots"), message));
-        }
-        Ok(())
+/// Checks that a snapshot covers all purged entries.
+fn check_coverage(
+    path: &std::path::Path,
+    log: &dyn LogEngine,
+    snapshots: &SnapshotStore,
+) -> Result<(), StoreError> {
+    let purged = log.state().purged.map_or(0, |purged| purged.index);
+    if purged > snapshot_position(snapshots).map_or(0, |covered| covered.index) {
+        let message = format!(
+            "the log starts after entry {purged}, but no readable snapshot covers the entries up to it"
+        );
+        return Err(StoreError::corrupt(&path.join("snapshots"), message));
     }
+    Ok(())
 }
 
 impl RaftNode {
@@ -173,6 +183,7 @@ impl RaftNode {
             divergence,
             leader_contact: Mutex::new(Instant::now()),
             leader_stream_broken: Notify::new(),
+            archive_gaps: Mutex::default(),
             progress: Mutex::default(),
             losses: Mutex::default(),
             timing: settings.timing,

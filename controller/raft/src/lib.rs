@@ -21,6 +21,7 @@ mod status;
 mod types;
 
 use parking_lot::Mutex;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -59,6 +60,7 @@ pub use settings::OpenLog;
 pub use settings::Timing;
 pub use settings::{AdvertisedAddresses, RaftSettings};
 pub use status::MemberStatus;
+pub use storage::issuance_retention::ArchiveUsage;
 pub use transport::link::{PeerLink, PeerQueryHandler, PeerTapStream, SecretsHandler};
 pub(crate) use types::NodeId;
 
@@ -128,6 +130,8 @@ struct Inner {
     /// Whether this controller believes that it is a learner waiting for promotion.
     is_catching_up: watch::Sender<bool>,
     match_indexes: MatchIndexes,
+    /// The issuance records that were removed for lack of disk space.
+    records_pruned_early: AtomicU64,
 
     /// The start of the rollback window, in Unix seconds.
     upgraded_at: watch::Sender<Option<i64>>,
@@ -190,6 +194,7 @@ impl Raft {
             shares: Mutex::default(),
             phase: watch::Sender::new(Phase::Starting),
             is_catching_up: watch::Sender::new(true),
+            records_pruned_early: AtomicU64::new(0),
             match_indexes: MatchIndexes::default(),
             removal_lock: tokio::sync::Mutex::default(),
         }));

@@ -6,4 +6,6 @@ pub(super) mod state_machine;
 pub(super) mod payload;
 pub(super) mod compaction;
 pub(super) mod issuance_archive;
+pub(super) mod issuance_gaps;
+pub(super) mod issuance_retention;
 pub(super) mod scrub;

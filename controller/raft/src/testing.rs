@@ -174,12 +174,7 @@ impl TestCluster {
     /// Like `three_nodes`, with short log retention and one follower stopped. Also returns its
     /// name.
     pub async fn three_nodes_one_stopped() -> (Self, &'static str) {
-        let mut cluster = Self::three_nodes(|settings| {
-            settings.snapshot_every = 20;
-            settings.log_retention = 5;
-            settings.segment_bytes = 32 << 10;
-        })
-        .await;
+        let mut cluster = Self::three_nodes(compact_often).await;
         let offline = other_than(&cluster.leader().await);
         cluster.stop(offline, true).await;
         (cluster, offline)
@@ -420,6 +415,13 @@ pub async fn write_service(raft: &Raft, name: &str) -> ApplyResult {
         .unwrap_or_else(|error| panic!("{name}: {error}"));
     assert_eq!(applied.rejection, None, "{name}");
     applied
+}
+
+/// Sets the limits that [`write_until_compacted`] needs.
+pub const fn compact_often(settings: &mut RaftSettings) {
+    settings.snapshot_every = 20;
+    settings.log_retention = 5;
+    settings.segment_bytes = 32 << 10;
 }
 
 /// Writes `w0` to `w199`, then waits until the log is compacted so far that an offline member needs

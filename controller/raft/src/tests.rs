@@ -1,6 +1,7 @@
 //! Tests that run in-process clusters over loopback and real TLS.
 
 mod issuance_archive;
+mod corrupt_tables;
 mod clock;
 mod sealed_keys;
 mod divergence;

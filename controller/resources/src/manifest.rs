@@ -43,7 +43,7 @@ pub use input::read_bytes;
 use node::{Node, NodeExt, Value};
 use normalize::Skip;
 use problem::Findings;
-pub use problem::ManifestProblem;
+pub use problem::{MAX_PROBLEMS, ManifestProblem};
 use schema::walk;
 
 /// The result of parsing a set of manifests.

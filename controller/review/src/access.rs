@@ -72,10 +72,22 @@ impl<'m> PortChange<'_, 'm> {
         ObjectKey::new(Kind::Service, self.port.0.clone())
     }
 
-    /// Returns the policies that all former servers enforced, as they are now.
+    /// Returns the policies that all former servers enforced and that the port may have lost, as
+    /// they are now.
     fn former_policies(&self) -> impl Iterator<Item = ServerPolicy<'m>> {
-        let first = self.old.first().into_iter().flat_map(Server::policies);
-        let shared = first.filter(|policy| {
+        let candidates: Vec<&ServerPolicy<'m>> = match self.old.first() {
+            // Unless it is retargeted, a blanket policy ends only at another namespace's servers.
+            Some(first)
+                if self
+                    .new
+                    .iter()
+                    .all(|it| it.namespace() == first.namespace()) =>
+            {
+                first.specific_policies().collect()
+            }
+            first => first.into_iter().flat_map(Server::policies).collect(),
+        };
+        let shared = candidates.into_iter().filter(|policy| {
             self.old
                 .iter()
                 .all(|server| server.has_sidecar && server.enforces(policy))
@@ -139,11 +151,10 @@ impl<'m> PortChange<'_, 'm> {
             .old
             .iter()
             .any(|server| equivalence::admits_nothing(before, server))
-            || self.is_closed_on_purpose()
         {
             return None;
         }
-        self.new.iter().find_map(|server| {
+        let finding = self.new.iter().find_map(|server| {
             let workload = server.workload.as_ref()?;
             let clients = if equivalence::admits_nothing(after, server) {
                 "all clients".to_owned()
@@ -164,7 +175,9 @@ impl<'m> PortChange<'_, 'm> {
                 server.port
             );
             Some(Finding::new(Code::Closed, &self.service(), text))
-        })
+        })?;
+        // Last, because this visits every policy of the port.
+        (!self.is_closed_on_purpose()).then_some(finding)
     }
 
     /// Returns whether the change deletes the port's `Allow` policy, or writes one that plainly
@@ -178,11 +191,8 @@ impl<'m> PortChange<'_, 'm> {
             (denies || policy.allows_nothing())
                 && self.change.affected.objects.contains(&policy.key())
         };
-        self.old.iter().flat_map(Server::policies).any(is_deleted)
-            || self
-                .new
-                .iter()
-                .flat_map(Server::policies)
-                .any(is_written_to_deny)
+        let mut present = self.new.iter().flat_map(Server::policies);
+        let mut former = self.old.iter().flat_map(Server::policies);
+        present.any(is_written_to_deny) || former.any(is_deleted)
     }
 }

@@ -6,8 +6,11 @@ use xds_api::maille::v1::Proxy;
 
 use crate::change::Change;
 use crate::finding::{Code, Finding};
-use controller_capabilities::{LimitedProxies, can_have_gaps};
-use controller_model::{AnyObject, Mesh};
+use controller_capabilities::{LimitedProxies, can_have_gaps, possible_servers};
+use controller_model::{AnyObject, Mesh, Name};
+
+/// With more workloads, listing all limited proxies is cheaper than sending their names.
+const MAX_WORKLOADS: usize = 1_000;
 
 /// The objects of a change that some kinds of proxy cannot enforce.
 #[derive(Debug)]
@@ -17,6 +20,7 @@ pub struct GapReview {
     written: Vec<AnyObject>,
     /// The stored objects that the change may extend to more proxies, as by a Service's selector.
     neighbours: Vec<AnyObject>,
+    workloads: Option<BTreeSet<Name>>,
 }
 
 impl GapReview {
@@ -30,15 +34,13 @@ impl GapReview {
             || !change.affected.workloads.is_empty()
         {
             keys.clone_from(&change.dependents.objects);
+            let mut namespaces = BTreeSet::new();
             for workload in &change.affected.servers {
-                keys.extend(
-                    change
-                        .after
-                        .policies_of(workload)
-                        .candidates
-                        .iter()
-                        .map(|policy| policy.key()),
-                );
+                let mut policies = change.after.specific_policies_of(workload).candidates;
+                if namespaces.insert(&workload.namespace) {
+                    policies.extend(change.after.blanket_policies(&workload.namespace));
+                }
+                keys.extend(policies.iter().map(|policy| policy.key()));
             }
         }
         keys.retain(|key| {
@@ -59,9 +61,15 @@ impl GapReview {
         (!written.is_empty() || !neighbours.is_empty()).then(|| Self {
             before: change.before.clone(),
             after: change.after.clone(),
+            workloads: servers_of(change.after, written.iter().chain(&neighbours)),
             written,
             neighbours,
         })
+    }
+
+    /// Returns the workloads whose proxies [`Self::finish`] needs, or `None` if it needs all.
+    pub fn workloads(&self) -> Option<BTreeSet<Name>> {
+        self.workloads.clone()
     }
 
     /// Finds each gap of the written objects, and each gap of another that gains proxies.
@@ -89,4 +97,19 @@ impl GapReview {
         }
         findings
     }
+}
+
+/// Returns the workloads that some objects can affect, if they are known and few.
+fn servers_of<'a>(
+    mesh: &Mesh,
+    objects: impl Iterator<Item = &'a AnyObject>,
+) -> Option<BTreeSet<Name>> {
+    let mut servers = BTreeSet::new();
+    for object in objects {
+        servers.extend(possible_servers(mesh, object)?);
+        if servers.len() > MAX_WORKLOADS {
+            return None;
+        }
+    }
+    Some(servers)
 }

@@ -21,7 +21,11 @@ const WELL_KNOWN_PORTS: [u16; 21] = [
 
 /// Returns the field path and a warning for a written policy that closes an opaque port, or for a
 /// Service or a `Workload` that declares one.
-pub(crate) fn warning(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
+pub(crate) fn warning(
+    mesh: &Mesh,
+    servers: &ServerCache<'_>,
+    object: &AnyObject,
+) -> Option<(String, String)> {
     let key = object.key();
     let describe_server = |server: &Server<'_>| {
         let mut policies = server.policies();
@@ -32,20 +36,18 @@ pub(crate) fn warning(mesh: &Mesh, object: &AnyObject) -> Option<(String, String
     match object {
         AnyObject::AuthorizationPolicy(_) => for_policy(mesh, &mesh.server_policy(&key)?),
         _ if !mesh.has_server_policies(&key.name.namespace) => None,
-        AnyObject::Service(service) => {
-            let servers = ServerCache::new(mesh);
-            service.spec.ports.iter().find_map(|port| {
-                let is_opaque = |server: &Server<'_>| match port.app_protocol {
+        AnyObject::Service(service) => service.spec.ports.iter().find_map(|port| {
+            let servers = servers.get(&(key.name.clone(), port.port));
+            servers.iter().find_map(|server| {
+                // This comes first, because a protocol may depend on all Services of the workload.
+                let warning = describe_server(server)?;
+                let is_opaque = match port.app_protocol {
                     Some(protocol) => !protocol.is_http(),
                     None => is_presumed_opaque(mesh, server.workload.as_ref(), server.port),
                 };
-                let servers = servers.get(&(key.name.clone(), port.port));
-                let opaque = servers.iter().filter(|server| is_opaque(server));
-                let mut meshed =
-                    opaque.filter(|server| server.has_sidecar && !server.is_gateway(mesh));
-                meshed.find_map(describe_server)
+                (is_opaque && server.has_sidecar && !server.is_gateway(mesh)).then_some(warning)
             })
-        }
+        }),
         AnyObject::Workload(_) => opaque_servers(mesh, &key.name)
             .iter()
             .find_map(describe_server),

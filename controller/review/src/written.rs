@@ -3,7 +3,7 @@
 use crate::change::Change;
 use crate::finding::{Code, Finding};
 use crate::{opaque, plaintext};
-use controller_capabilities::servers::{Server, equivalence};
+use controller_capabilities::servers::{Server, ServerCache, equivalence};
 use controller_capabilities::{
     Audience, new_exports, newly_closed_exports, resumed_roots, weakened_settings,
 };
@@ -18,6 +18,7 @@ type Problem = (String, String);
 
 pub(crate) fn find(change: &Change<'_>) -> Vec<Finding> {
     let audience = Audience::new(change.after);
+    let servers = ServerCache::new(change.after);
     let mut findings = Vec::new();
     for object in change.written {
         let mut opened = weakened_settings(change.before, object);
@@ -27,7 +28,7 @@ pub(crate) fn find(change: &Change<'_>) -> Vec<Finding> {
         opened.extend(ended_enforcement(change, object));
         let mut closed = newly_closed_exports(change.meshes(), object);
         closed.extend(unused_addresses(change.after, object));
-        closed.extend(opaque::warning(change.after, object));
+        closed.extend(opaque::warning(change.after, &servers, object));
         closed.extend(plaintext::warning(change.meshes(), object));
         let key = object.key();
         for (code, problems) in [

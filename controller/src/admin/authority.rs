@@ -66,10 +66,22 @@ impl AuthorityHandler {
 
     /// Streams the archived records and then those of one committed state, so that the chain ends
     /// at or after the head that `describe` reports.
+    ///
+    /// While the controller fetches `missing` records, it refers the client to the others: a gap
+    /// would look like a rewritten log.
     pub(super) async fn issuance_log(
         &self,
         request: IssuanceLogRequest,
+        missing: Option<api::MissingRecords>,
     ) -> Result<RecordStream, Status> {
+        if let Some(missing) = missing.filter(|it| !it.is_lost && request.from <= it.last) {
+            return Err(Status::unavailable(format!(
+                "this controller is still fetching the records up to {}; use another one, or \
+                 `maille ca log --from {}`",
+                missing.last,
+                missing.last + 1
+            )));
+        }
         let consensus = Arc::clone(self.authority.consensus());
         let state = consensus.read().await?;
         let (sender, receiver) = tokio::sync::mpsc::channel(RECORD_BUFFER);
@@ -91,9 +103,8 @@ async fn send_records(
     request: &IssuanceLogRequest,
     sender: &Sender<Result<IssuanceRecord, Status>>,
 ) -> Result<(), Status> {
-    let mut recent = state.issuance().records_from(0).peekable();
-    let first = recent.peek().map(|record| record.number);
-    let first = first.unwrap_or(state.issuance().count() + 1);
+    let recent = state.issuance().records_from(request.from);
+    let first = state.issuance().first_live();
     let mut from = request.from;
     while from < first {
         let records = consensus.issuance_records(from).await?;

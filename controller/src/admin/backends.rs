@@ -51,6 +51,11 @@ pub(crate) trait ClusterBackend: Debug + Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns the issuance records that this controller lacks.
+    async fn missing_records(&self) -> Option<xds_api::maille::v1::MissingRecords> {
+        None
+    }
+
     /// Returns how often this controller has recently lost the leadership while it was running.
     fn leadership_losses(&self) -> u32;
 

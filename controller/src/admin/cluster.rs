@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt};
-use tonic::metadata::MetadataValue;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Status, async_trait};
 use xds_api::maille::v1::{
-    DiskSpace, FinalizeUpgradeResponse, Member, MembersResponse, ReadState, RemoveMemberRequest,
-    RemoveMemberResponse, SnapshotChunk, StateDigest, StatusResponse, TransferLeadershipRequest,
-    TransferLeadershipResponse, UpgradeStatus,
+    DiskSpace, FinalizeUpgradeResponse, Member, MembersResponse, MissingRecords, ReadState,
+    RemoveMemberRequest, RemoveMemberResponse, SnapshotChunk, StateDigest, StatusResponse,
+    TransferLeadershipRequest, TransferLeadershipResponse, UpgradeStatus,
 };
 use xds_api::mesh_version::{SNAPSHOT_KEY_HEADER, STALE_HEADER};
 use xds_api::node::LEVEL;
+use xds_api::snapshot_file::{LOG_INDEX_HEADER, MISSING_RECORDS_HEADER};
 
 use super::Principal;
 use super::backends::{ChunkStream, ClusterBackend};
@@ -105,6 +106,10 @@ impl ClusterBackend for RaftClusterBackend {
             .collect()
     }
 
+    async fn missing_records(&self) -> Option<MissingRecords> {
+        self.raft.missing_records().await
+    }
+
     fn unwatched_resources(&self) -> Vec<String> {
         let status = self.sync_status.as_ref();
         status.map(K8sSyncMetrics::unwatched).unwrap_or_default()
@@ -173,22 +178,23 @@ impl ClusterBackend for RaftClusterBackend {
 
     async fn save_snapshot(&self) -> Result<tonic::Response<ChunkStream>, Status> {
         let backup = self.raft.backup().await?;
-        let (key, is_stale) = (
-            rekey::committed_kek(&backup.state).map(str::to_owned),
-            backup.is_stale,
-        );
+        let mut headers = MetadataMap::new();
+        headers.insert(LOG_INDEX_HEADER, backup.state.log_index().into());
+        if let Some(key) = rekey::committed_kek(&backup.state).and_then(|it| it.parse().ok()) {
+            headers.insert(SNAPSHOT_KEY_HEADER, key);
+        }
+        if let Some(number) = backup.last_missing_record {
+            headers.insert(MISSING_RECORDS_HEADER, number.into());
+        }
+        if backup.is_stale {
+            headers.insert(STALE_HEADER, MetadataValue::from_static("true"));
+        }
         let chunks = backup
             .into_chunks()
             .map_ok(|data| SnapshotChunk { data })
             .map_err(|error| Status::internal(error.to_string()));
         let mut response = tonic::Response::new(chunks.boxed());
-        if let Some(key) = key.and_then(|it| it.parse().ok()) {
-            response.metadata_mut().insert(SNAPSHOT_KEY_HEADER, key);
-        }
-        if is_stale {
-            let value = MetadataValue::from_static("true");
-            response.metadata_mut().insert(STALE_HEADER, value);
-        }
+        *response.metadata_mut() = headers;
         Ok(response)
     }
 }

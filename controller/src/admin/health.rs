@@ -66,7 +66,10 @@ impl HealthHandler {
                 last_at: state.last_backup(),
                 max_age_seconds: self.cluster.backup_max_age(),
                 founded_at: state.mesh().incarnation(),
+                predates_secrets: state.rotations().secrets > 0,
+                predates_root: state.rotations().root > 0,
             }),
+            missing_records: self.cluster.missing_records().await,
         })
     }
 

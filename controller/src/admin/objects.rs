@@ -8,6 +8,7 @@ pub(super) mod mixed_files;
 pub(super) mod ownership;
 mod preconditions;
 mod privileges;
+mod problems;
 pub(super) mod rollouts;
 pub(super) mod secrets;
 pub(super) mod validate;

@@ -61,7 +61,7 @@ impl PeeringHandler {
         let acceptance = Acceptance::new(&state, &request.invitation, &options)?;
         // A retried request would otherwise conflict with the Peering that it created.
         let cached = principal.cached_response(&state, &request.client, request.sequence);
-        let applied = match cached.cloned() {
+        let applied = match cached {
             Some(cached) => cached,
             None => {
                 let command = Command::WriteObjects(acceptance.redeem(&state).await?);

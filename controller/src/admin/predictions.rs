@@ -1,5 +1,6 @@
 //! The RPCs `Why` and `InEffect`, and the traffic part of `Preview`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -50,7 +51,7 @@ impl PredictionHandler {
             mesh = after.state.mesh().clone();
             warnings = plan.warnings;
         }
-        let streams = self.clients.proxies().await?;
+        let streams = self.clients.limited_proxies().await;
         let silent = streams.silent_controllers.iter();
         warnings.extend(silent.map(|name| {
             format!("controller {name} did not respond, so the state of its proxies is unknown")
@@ -61,6 +62,7 @@ impl PredictionHandler {
         let Prediction {
             mut explanation,
             call,
+            workloads,
         } = predict(viewer, streams, explain)
             .await?
             .map_err(|error| match error {
@@ -69,6 +71,8 @@ impl PredictionHandler {
                 PredictionError::Hidden(_) => Status::permission_denied(error.to_string()),
             })?;
         explanation.index = state.mesh().index();
+        let lagging = self.lag_warnings(workloads).await;
+        explanation.warnings.splice(..0, lagging);
         // The statistics say nothing about a configuration that was never applied.
         if let Some(call) = call.filter(|_| !is_hypothetical) {
             match self.recent_failures(principal, &call).await {
@@ -82,6 +86,11 @@ impl PredictionHandler {
         }
         explanation.warnings.append(&mut warnings);
         Ok(explanation)
+    }
+
+    async fn lag_warnings(&self, workloads: BTreeSet<Name>) -> Vec<String> {
+        let proxies = Proxies::new(self.clients.proxies_of(workloads.clone()).await);
+        workloads.iter().filter_map(|it| proxies.lag(it)).collect()
     }
 
     async fn recent_failures(
@@ -125,7 +134,21 @@ impl PredictionHandler {
     ) -> api::TrafficImpact {
         let evaluate = async {
             let visibility = principal.scoped_to(VIEW_LOADS).await?.visibility();
-            let request = controller_prediction::traffic_request(window_seconds);
+            let changed = meshes.clone();
+            let scoping = analysis::run(move || {
+                controller_prediction::traffic_request(changed.each_ref(), window_seconds)
+            });
+            let Some(mut request) = scoping.await? else {
+                return Ok(api::TrafficImpact {
+                    window_seconds,
+                    ..api::TrafficImpact::default()
+                });
+            };
+            // No selector matches a hidden party, but the notes must count its flows.
+            let mut selectors = request.any_of.iter();
+            if selectors.any(|it| !visibility.includes(&it.namespace)) {
+                request.any_of.clear();
+            }
             let traffic =
                 super::traffic::query(&*self.traffic, principal, visibility, request).await?;
             let viewer = principal.scoped_to(VIEW_PROXIES).await?;

@@ -347,12 +347,12 @@ impl Principal {
     }
 
     /// Returns the response to a proposal that was already applied.
-    pub(super) fn cached_response<'a>(
+    pub(super) fn cached_response(
         &self,
-        state: &'a State,
+        state: &State,
         client: &str,
         sequence: u64,
-    ) -> Option<&'a ApplyResult> {
+    ) -> Option<ApplyResult> {
         state.cached_result(&self.client_id(client), sequence)
     }
 

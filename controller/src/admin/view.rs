@@ -11,6 +11,7 @@ mod implicit;
 mod jwt_policy;
 mod peering;
 mod rate_limit_policy;
+mod related;
 mod routes;
 mod secret;
 mod settings;
@@ -55,10 +56,19 @@ pub(super) fn list(
                 && (request.name.is_empty() || name.name == request.name)
         };
         let key = ObjectKey::new(kind, Name::new(&namespace, &request.name));
-        let stored = if request.name.is_empty() || request.all_namespaces {
-            mesh.list_stored(kind)
-        } else {
+        let is_single = !request.name.is_empty() && !request.all_namespaces;
+        let related_keys;
+        let stored = if is_single {
             Vec::from_iter(mesh.stored(&key).map(|stored| (&key.name, stored)))
+        } else if let Some(resource) = &request.related_to
+            && related::covers(kind)
+        {
+            related_keys = related::objects(mesh, &namespace, resource);
+            let keys = related_keys.iter().filter(|key| key.kind() == kind);
+            keys.filter_map(|key| Some((&key.name, mesh.stored(key)?)))
+                .collect()
+        } else {
+            mesh.list_stored(kind)
         };
         let mut objects: Vec<api::Object> = stored
             .into_iter()
@@ -66,7 +76,7 @@ pub(super) fn list(
             .map(|(name, stored)| to_proto(gateways, audience, kind, name, stored))
             .collect();
         if kinds.len() == 1 {
-            let implicit = implicit::list(mesh, kind, is_selected);
+            let implicit = implicit::list(mesh, kind, is_single.then_some(&key.name), is_selected);
             objects.extend(implicit.iter().map(|item| api::Object {
                 implicit: true,
                 ..to_proto(gateways, audience, kind, &item.name, item.as_stored())

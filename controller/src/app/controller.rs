@@ -9,6 +9,7 @@ use tonic::service::Routes;
 use tracing::{error, info, warn};
 
 use super::gauges::{BackupGauges, StateGauges};
+use super::heap::HeapGauge;
 use super::shutdown::GracefulShutdown;
 use super::signals::Signals;
 use super::start::components::AppContext;
@@ -150,6 +151,7 @@ async fn start(
     metrics.register(|registry| registry.register_collector(Box::new(gauges)));
     let gauges = StateGauges(raft.clone());
     metrics.register(|registry| registry.register_collector(Box::new(gauges)));
+    metrics.register(|registry| registry.register_collector(Box::new(HeapGauge)));
     if let Some(set) = stateful_set.clone() {
         let stage = supervisor.stage("rolling update");
         k8s::start_update_repair(&stage, set, ready.clone());

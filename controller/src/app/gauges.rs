@@ -11,8 +11,8 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use controller_core::identity::{Authority, CaState, now};
 use controller_core::security::pki;
 use controller_model::gateway::resolve;
-use controller_model::{Kind, Mesh};
-use controller_raft::Raft;
+use controller_model::{Kind, Mesh, State};
+use controller_raft::{ArchiveUsage, Raft};
 use controller_xds::XdsServer;
 
 #[derive(Debug)]
@@ -71,10 +71,52 @@ impl Collector for StateGauges {
             gauge(out, "disk_reserved_bytes", help, space.reserve)?;
         }
         let help = "Certificates recorded in the issuance log";
-        let metric =
-            out.encode_descriptor("certificates_issued", help, None, MetricType::Counter)?;
-        ConstCounter::new(state.issuance().count()).encode(metric)
+        counter(out, "certificates_issued", help, state.issuance().count())?;
+        encode_issuance_log(out, &state, self.0.archive_usage())?;
+        encode_response_cache(out, &state)
     }
+}
+
+fn encode_issuance_log(
+    out: &mut DescriptorEncoder,
+    state: &State,
+    archive: ArchiveUsage,
+) -> fmt::Result {
+    let log = state.issuance();
+    let help = "Issuance records in memory, from the first unexpired one";
+    gauge(out, "issuance_live_records", help, log.live_count() as u64)?;
+    let help = "Memory of those issuance records";
+    gauge(out, "issuance_live_bytes", help, log.live_bytes() as u64)?;
+    let help = "Issuance records on this controller's disk";
+    gauge(out, "issuance_archive_records", help, archive.records)?;
+    let help = "Bytes on disk used by the issuance records";
+    gauge(out, "issuance_archive_bytes", help, archive.bytes)?;
+    if let Some(limit) = archive.limit_bytes {
+        let help = "Size on disk from which records of expired certificates are removed early";
+        gauge(out, "issuance_archive_limit_bytes", help, limit)?;
+    }
+    let help = "Issuance records that were removed early for lack of disk space";
+    counter(
+        out,
+        "issuance_records_pruned_early",
+        help,
+        archive.pruned_early,
+    )
+}
+
+fn encode_response_cache(out: &mut DescriptorEncoder, state: &State) -> fmt::Result {
+    let cache = state.responses();
+    let help = "Clients whose last response is cached for a retry";
+    gauge(
+        out,
+        "response_cache_clients",
+        help,
+        cache.client_count() as u64,
+    )?;
+    let help = "Memory of the cached responses";
+    gauge(out, "response_cache_bytes", help, cache.bytes() as u64)?;
+    let help = "Cached responses that lost their list of objects or errors because of a limit";
+    counter(out, "response_cache_trimmed", help, cache.trimmed())
 }
 
 /// The time of the last backup, and the limit on its age.
@@ -169,4 +211,9 @@ fn root_expiry(mesh: &Mesh) -> Option<i64> {
 fn gauge(out: &mut DescriptorEncoder, name: &str, help: &str, value: u64) -> fmt::Result {
     let metric = out.encode_descriptor(name, help, None, MetricType::Gauge)?;
     ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)).encode(metric)
+}
+
+fn counter(out: &mut DescriptorEncoder, name: &str, help: &str, value: u64) -> fmt::Result {
+    let metric = out.encode_descriptor(name, help, None, MetricType::Counter)?;
+    ConstCounter::new(value).encode(metric)
 }

@@ -23,12 +23,20 @@ pub(crate) type NamespaceFilter = Box<dyn Fn(&str) -> bool + Send + Sync>;
 pub(crate) trait ClientsBackend: Debug + Send + Sync + 'static {
     /// Lists all known clients.
     async fn proxies(&self) -> Result<ProxiesResponse, Status>;
+    /// Lists at least those that have not ACKed a mesh index.
+    async fn lagging_proxies(&self, _index: u64) -> Result<ProxiesResponse, Status> {
+        self.proxies().await
+    }
     /// Lists at least the connected and the expected clients of some workloads.
     async fn proxies_of(&self, _workloads: BTreeSet<Name>) -> Vec<Proxy> {
         self.proxies().await.unwrap_or_default().proxies
     }
     /// Lists at least the connected clients that cannot enforce every policy.
     async fn limited_proxies(&self) -> ProxiesResponse;
+    /// Like [`Self::limited_proxies`], but may omit those of other workloads.
+    async fn limited_proxies_of(&self, _workloads: BTreeSet<Name>) -> ProxiesResponse {
+        self.limited_proxies().await
+    }
     /// Returns whether all controllers limit their streams, so that running proxies may lack one.
     async fn may_reject_proxies(&self) -> bool;
     /// Waits until every live client has ACKed a mesh index, one has NACKed it, or the timeout

@@ -43,6 +43,7 @@ pub(crate) struct ClusterClients {
 }
 
 /// The xDS streams of all controllers.
+#[derive(Default)]
 struct ClusterStreams {
     /// Sorted by node.
     proxies: Vec<Proxy>,
@@ -50,14 +51,66 @@ struct ClusterStreams {
     unreachable: Vec<String>,
 }
 
+impl From<ClusterStreams> for ProxiesResponse {
+    fn from(streams: ClusterStreams) -> Self {
+        Self {
+            state: None,
+            proxies: streams.proxies,
+            silent_controllers: streams.unreachable,
+        }
+    }
+}
+
 impl ClusterClients {
     async fn all(&self) -> ClusterStreams {
         self.query(&RosterRequest::default()).await
     }
 
+    /// Lists some of the connected clients, and all that should be connected.
+    async fn list(&self, selects: impl Fn(&Proxy) -> bool) -> ProxiesResponse {
+        let state = self.raft.state().borrow().clone();
+        let streams = self.all().await;
+        let mut proxies = streams.proxies;
+        let mut absent = convergence::disconnected(state.mesh(), &proxies);
+        proxies.retain(selects);
+        let expiries = certificate_expiries(&state, &absent);
+        for proxy in &mut absent {
+            let expiry = expiries.get(proxy.node.as_str()).copied();
+            proxy.certificate_not_after = expiry.unwrap_or_default();
+        }
+        proxies.extend(absent);
+        for proxy in &mut proxies {
+            let name = proxy
+                .node
+                .split_once('/')
+                .map(|(namespace, name)| Name::new(namespace, name));
+            let pod = name.and_then(|name| state.mesh().instance(&name));
+            proxy.is_node_proxy = pod.is_some_and(|pod| pod.labels.contains_key(STEP_LABEL));
+        }
+        proxies.sort_by(|a, b| a.node.cmp(&b.node));
+        let age = self.raft.staleness();
+        ProxiesResponse {
+            state: Some(StateRead { state, age }.to_proto(&self.controller)),
+            proxies,
+            silent_controllers: streams.unreachable,
+        }
+    }
+
     async fn limited(&self) -> ClusterStreams {
         self.query(&RosterRequest {
             limited_only: true,
+            ..RosterRequest::default()
+        })
+        .await
+    }
+
+    async fn streams_of(&self, workloads: &BTreeSet<Name>) -> ClusterStreams {
+        // A request without nodes would list all streams.
+        if workloads.is_empty() {
+            return ClusterStreams::default();
+        }
+        self.query(&RosterRequest {
+            nodes: workloads.iter().map(Name::to_string).collect(),
             ..RosterRequest::default()
         })
         .await
@@ -154,39 +207,15 @@ impl TrustProgress for ClusterClients {
 #[async_trait]
 impl ClientsBackend for ClusterClients {
     async fn proxies(&self) -> Result<ProxiesResponse, Status> {
-        let state = self.raft.state().borrow().clone();
-        let streams = self.all().await;
-        let mut proxies = streams.proxies;
-        let mut absent = convergence::disconnected(state.mesh(), &proxies);
-        let expiries = certificate_expiries(&state, &absent);
-        for proxy in &mut absent {
-            let expiry = expiries.get(proxy.node.as_str()).copied();
-            proxy.certificate_not_after = expiry.unwrap_or_default();
-        }
-        proxies.extend(absent);
-        for proxy in &mut proxies {
-            let name = proxy
-                .node
-                .split_once('/')
-                .map(|(namespace, name)| Name::new(namespace, name));
-            let pod = name.and_then(|name| state.mesh().instance(&name));
-            proxy.is_node_proxy = pod.is_some_and(|pod| pod.labels.contains_key(STEP_LABEL));
-        }
-        proxies.sort_by(|a, b| a.node.cmp(&b.node));
-        let age = self.raft.staleness();
-        Ok(ProxiesResponse {
-            state: Some(StateRead { state, age }.to_proto(&self.controller)),
-            proxies,
-            silent_controllers: streams.unreachable,
-        })
+        Ok(self.list(|_| true).await)
+    }
+
+    async fn lagging_proxies(&self, index: u64) -> Result<ProxiesResponse, Status> {
+        Ok(self.list(|proxy| !proxy.has_acked(index)).await)
     }
 
     async fn proxies_of(&self, workloads: BTreeSet<Name>) -> Vec<Proxy> {
-        let request = RosterRequest {
-            nodes: workloads.iter().map(Name::to_string).collect(),
-            ..RosterRequest::default()
-        };
-        let mut proxies = self.query(&request).await.proxies;
+        let mut proxies = self.streams_of(&workloads).await.proxies;
         let state = self.raft.state().borrow().clone();
         let instances = workloads
             .iter()
@@ -200,12 +229,11 @@ impl ClientsBackend for ClusterClients {
     }
 
     async fn limited_proxies(&self) -> ProxiesResponse {
-        let streams = self.limited().await;
-        ProxiesResponse {
-            state: None,
-            proxies: streams.proxies,
-            silent_controllers: streams.unreachable,
-        }
+        self.limited().await.into()
+    }
+
+    async fn limited_proxies_of(&self, workloads: BTreeSet<Name>) -> ProxiesResponse {
+        self.streams_of(&workloads).await.into()
     }
 
     async fn may_reject_proxies(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Config convergence: whether every client has ACKed a mesh index. A registered workload without a
 //! stream counts as lagging.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use xds_api::maille::v1::{AwaitLiveResponse, Proxy, Subscribers};
 use xds_api::node::{ENVOY_AGENT, GRPC_AGENTS, NATIVE_AGENT};
@@ -149,10 +149,14 @@ pub(super) fn disconnected_among<'a>(
     instances: impl Iterator<Item = &'a Instance>,
     streams: &[Proxy],
 ) -> Vec<Proxy> {
-    let connected: BTreeSet<(&str, &str)> = streams
+    let connected: HashSet<_> = streams
         .iter()
-        .map(|client| (client.node.as_str(), agent_family(&client.kind)))
+        .map(|client| (client.node.split_once('/'), agent_family(&client.kind)))
         .collect();
+    let is_connected = |instance: &Instance| {
+        let node = (&*instance.name.namespace, &*instance.name.name);
+        connected.contains(&(Some(node), expected_agent(instance)))
+    };
     let proxy = |instance: &Instance| Proxy {
         node: instance.name.to_string(),
         kind: expected_agent(instance).to_owned(),
@@ -160,11 +164,10 @@ pub(super) fn disconnected_among<'a>(
         ..Default::default()
     };
     instances
-        .filter(|instance| expects_stream(instance))
+        .filter(|instance| expects_stream(instance) && !is_connected(instance))
         // A revoked identity is not allowed a stream.
         .filter(|instance| !mesh.revocations().contains_key(&instance.identity))
         .map(proxy)
-        .filter(|client| !connected.contains(&(client.node.as_str(), &client.kind)))
         .collect()
 }
 

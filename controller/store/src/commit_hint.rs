@@ -19,7 +19,7 @@ use super::StoreError;
 use super::codec::{get_position, put_position};
 use super::log::Position;
 
-const FILE_NAME: &str = "committed";
+pub(super) const FILE_NAME: &str = "committed";
 const FORMAT: u32 = 1;
 /// The format, the position, and a checksum of both.
 const FILE_BYTES: usize = 4 + 24 + 4;

@@ -20,8 +20,10 @@ const IDENTITY_FILE: &str = "identity";
 const LOCK_FILE: &str = "lock";
 /// A marker file that exists once the member has left its cluster.
 const LEFT_MARKER: &str = "left";
+/// The subdirectory that corrupt tables are moved to.
+pub(super) const CORRUPT_TABLES: &str = "tables.corrupt";
 /// The subdirectories that hold a member's data.
-const DATA_DIRS: [&str; 3] = ["log", "tables", "snapshots"];
+const DATA_DIRS: [&str; 4] = ["log", "tables", CORRUPT_TABLES, "snapshots"];
 
 /// The fixed paths without which a member cannot start.
 const REQUIRED_PATHS: [&str; 5] = [

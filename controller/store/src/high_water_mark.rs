@@ -67,7 +67,12 @@ impl MarkFile {
             })?;
         let mut bytes = vec![0; 2 * SLOT_BYTES];
         file.read_exact_at(&mut bytes, 0)
-            .map_err(|_| StoreError::corrupt(&path, "the high-water mark is truncated"))?;
+            .map_err(|e| match e.kind() {
+                std::io::ErrorKind::UnexpectedEof => {
+                    StoreError::corrupt(&path, "the high-water mark is truncated")
+                }
+                _ => StoreError::io("read", &path, e),
+            })?;
         let slots = [
             decode(&path, &bytes[..SLOT_BYTES])?,
             decode(&path, &bytes[SLOT_BYTES..])?,

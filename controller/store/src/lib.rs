@@ -9,6 +9,7 @@
 //! <dataDir>/upgrade          when an upgrade that is not finalized reached all controllers
 //! <dataDir>/log/             segment files and the high-water mark
 //! <dataDir>/tables/          sled, and the commit hint
+//! <dataDir>/tables.corrupt/  the tables that were last found corrupt
 //! <dataDir>/snapshots/       one file per snapshot
 //! ```
 
@@ -22,6 +23,7 @@ pub mod file_system;
 pub mod snapshot;
 pub mod disk_space;
 pub mod table;
+pub mod table_repair;
 pub mod upgrade_marker;
 
 pub use error::StoreError;

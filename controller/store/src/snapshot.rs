@@ -1,13 +1,5 @@
 //! Snapshot files. A snapshot is written beside the old one, synced, renamed and read back before
-//! it is used.
-//!
-//! ```text
-//! "MAILLESN" · u32 format · u32 header length · header · u32 crc32c of the header
-//! chunks: u32 length (never 0) · u32 crc32c of chunk number and data · data
-//! u32 0 · u64 number of chunks · 32 bytes SHA-256 of all preceding bytes
-//! ```
-//!
-//! The encoding is deterministic: it contains no timestamps or random values.
+//! it is used. [`xds_api::snapshot_file`] has the framing.
 
 mod format;
 mod reader;
@@ -19,13 +11,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use xds_api::snapshot_file::MAX_CHUNK_BYTES;
+
 use super::StoreError;
 use super::file_system::{self, FileSystem};
 use super::log::{Position, SEGMENT_BYTES};
 
-pub use format::{FORMAT, MAX_CHUNK_BYTES, SnapshotHeader};
+pub use format::SnapshotHeader;
 pub use reader::{SnapshotFile, SnapshotInfo, inspect};
-pub use writer::{PendingSnapshot, SnapshotEncoder, SnapshotReceiver, SnapshotWriter};
+pub use writer::{PendingSnapshot, SnapshotReceiver, SnapshotWriter};
 
 /// Space to leave free after a snapshot, because the log keeps growing while it is written.
 const LOG_HEADROOM: u64 = SEGMENT_BYTES;

@@ -5,7 +5,10 @@
 //! opening catches panics.
 
 mod row;
+mod usage;
 mod writer;
+
+pub use usage::TableUsage;
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -24,6 +27,7 @@ use super::StoreError;
 use super::file_system::{self, FileSystem};
 use super::high_water_mark::MarkFile;
 use super::log::{Completion, OnFailure};
+use usage::UsageCounts;
 use writer::{PendingRows, TableJob, TableWriter};
 
 /// sled's page cache. The default is 1 GiB, but the tables are rarely read. The issuance log fills
@@ -86,6 +90,7 @@ pub struct Row {
 pub struct Tables {
     path: PathBuf,
     trees: Vec<sled::Tree>,
+    usage: UsageCounts,
     hints: Arc<Mutex<PendingRows>>,
     jobs: Option<SyncSender<TableJob>>,
     thread: Option<JoinHandle<()>>,
@@ -109,7 +114,8 @@ impl Tables {
         wait_for_lock(path)?;
         let (db, trees) = open_sled(path)?;
         let file = file_system::open_file(&path.join(DATABASE_FILE))?;
-        let commits = verify(path, &trees, &mark)?;
+        let usage = UsageCounts::default();
+        let commits = verify(path, &trees, &mark, &usage)?;
         if is_new {
             make_durable(&db, &file, path, fs.as_ref())?;
         }
@@ -120,6 +126,7 @@ impl Tables {
             db,
             file,
             trees: trees.clone(),
+            usage: usage.clone(),
             fs,
             on_failure: on_failure.clone(),
             queue,
@@ -138,6 +145,7 @@ impl Tables {
         Ok(Self {
             path: path.to_path_buf(),
             trees,
+            usage,
             hints,
             jobs: Some(jobs),
             thread: Some(thread),
@@ -213,6 +221,11 @@ impl Tables {
     /// Returns the directory of the tables.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Returns the size of a table, without the rows that wait to be written.
+    pub fn usage(&self, table: Table) -> TableUsage {
+        self.usage.get(table)
     }
 
     /// Returns the disk usage in bytes.
@@ -315,13 +328,19 @@ fn open_sled(path: &Path) -> Result<(sled::Db, Vec<sled::Tree>), StoreError> {
     }
 }
 
-/// Verifies every row and returns the number of the last durable batch.
-fn verify(path: &Path, trees: &[sled::Tree], mark: &MarkFile) -> Result<u64, StoreError> {
+/// Verifies and counts every row. Returns the number of the last durable batch.
+fn verify(
+    path: &Path,
+    trees: &[sled::Tree],
+    mark: &MarkFile,
+    usage: &UsageCounts,
+) -> Result<u64, StoreError> {
     let checked = catch_unwind(AssertUnwindSafe(|| {
         for table in Table::ALL {
             for found in trees[table as usize].iter() {
                 let (key, value) = found.map_err(|e| sled_error(path, "read a row of", e))?;
                 row::decode(path, table, &key, &value)?;
+                usage.add(table, key.len() + value.len());
             }
         }
         trees[Table::Meta as usize]

@@ -1,12 +1,12 @@
 //! The registry of connected xDS streams, with each client's identity and ACK/NACK state.
 
+mod handle;
 mod subscribers;
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use futures_util::task::AtomicWaker;
@@ -14,12 +14,13 @@ use xds_api::maille::v1::{HostReport, Proxy};
 use xds_api::redirection::RedirectionFault;
 
 use super::cache::MeshSnapshot;
-use super::interest::{Interest, InterestIndex, SnapshotPosition, StreamId};
-use super::session::Session;
+use super::interest::{ChangeReach, Interest, InterestIndex, SnapshotPosition, StreamId};
 use controller_capabilities::LimitedClient;
 use controller_core::security::pki;
 use controller_core::security::tls::DrainHandle;
 use subscribers::ClosedStreams;
+
+pub(crate) use handle::StreamHandle;
 
 /// A client that has not applied a change after this long is stuck, not just slow.
 const LAG_THRESHOLD: Duration = Duration::from_secs(30);
@@ -103,7 +104,14 @@ struct StreamRecord {
     waker: AtomicWaker,
 }
 
+/// Records by their [`StreamRecord::key`].
+type RecordsByNode = BTreeMap<(String, StreamId), Arc<StreamRecord>>;
+
 impl StreamRecord {
+    fn key(&self) -> (String, StreamId) {
+        (self.client.node.clone(), self.id)
+    }
+
     /// Wakes the stream to check shared state and its timers.
     fn notify(&self) {
         self.notified.store(true, Ordering::Release);
@@ -121,6 +129,9 @@ pub(crate) struct ClientRegistry {
     controller: String,
     next_id: AtomicU64,
     records: Mutex<BTreeMap<StreamId, Arc<StreamRecord>>>,
+    by_node: Mutex<RecordsByNode>,
+    /// The streams of [`Self::limited_proxies`], which most reads and writes of objects need.
+    limited: Mutex<RecordsByNode>,
     /// No other lock may be taken while this one is held.
     interests: Mutex<InterestIndex>,
     closed: Mutex<ClosedStreams>,
@@ -133,6 +144,8 @@ impl ClientRegistry {
             controller: controller.to_owned(),
             next_id: AtomicU64::new(0),
             records: Mutex::default(),
+            by_node: Mutex::default(),
+            limited: Mutex::default(),
             interests: Mutex::default(),
             closed: Mutex::default(),
             started_at: Instant::now(),
@@ -171,13 +184,14 @@ impl ClientRegistry {
             waker: AtomicWaker::new(),
         });
         self.records().insert(record.id, record.clone());
-        self.closed.lock().remove(&record);
-        StreamHandle {
-            registry: self.clone(),
-            record,
-            interest: Arc::new(Interest::none()),
-            interest_revision: None,
+        self.by_node.lock().insert(record.key(), record.clone());
+        let client = &record.client;
+        let limits = LimitedClient::classify(&client.agent, &client.version, client.max_level);
+        if limits.is_some() || client.host.is_some() {
+            self.limited.lock().insert(record.key(), record.clone());
         }
+        self.closed.lock().remove(&record);
+        StreamHandle::new(self.clone(), record)
     }
 
     /// Returns the number of streams.
@@ -225,7 +239,28 @@ impl ClientRegistry {
     }
 
     pub(crate) fn notify_all(&self) {
-        self.snapshot().iter().for_each(|record| record.notify());
+        self.notify(|_, _| true);
+    }
+
+    /// Returns the streams that a dry run's snapshot may affect.
+    pub(crate) fn reach_of(&self, next: &MeshSnapshot) -> ChangeReach {
+        let previous = next.position().sequence - 1;
+        self.interests.lock().reach(previous, next.last_change())
+    }
+
+    /// Wakes the streams that are selected by their ID and node.
+    pub(crate) fn notify(&self, selects: impl Fn(StreamId, &str) -> bool) {
+        for record in self.snapshot() {
+            if selects(record.id, &record.client.node) {
+                record.notify();
+            }
+        }
+    }
+
+    /// Counts the streams that are selected by their ID and node.
+    pub(crate) fn count(&self, selects: impl Fn(StreamId, &str) -> bool) -> usize {
+        let records = self.snapshot().into_iter();
+        records.filter(|it| selects(it.id, &it.client.node)).count()
     }
 
     /// Wakes the streams whose timers are due. Drains connections that have not read for
@@ -251,7 +286,8 @@ impl ClientRegistry {
 
     /// Returns the clients of all streams, sorted by node.
     pub(crate) fn proxies(&self) -> Vec<Proxy> {
-        self.describe(&self.snapshot())
+        let records = Vec::from_iter(self.by_node.lock().values().cloned());
+        self.describe(&records)
     }
 
     /// Returns the clients of some nodes, sorted by node.
@@ -260,28 +296,23 @@ impl ClientRegistry {
     }
 
     fn records_of(&self, nodes: &BTreeSet<String>) -> Vec<Arc<StreamRecord>> {
-        let records = self.records();
-        let selected = records
-            .values()
-            .filter(|record| nodes.contains(&record.client.node));
-        selected.cloned().collect()
+        let by_node = self.by_node.lock();
+        let mut records = Vec::new();
+        for node in nodes {
+            let streams = by_node.range((node.clone(), 0)..=(node.clone(), StreamId::MAX));
+            records.extend(streams.map(|(_, record)| Arc::clone(record)));
+        }
+        records
     }
 
     /// Returns the clients that cannot enforce every policy or have a report, sorted by node.
     pub(crate) fn limited_proxies(&self) -> Vec<Proxy> {
-        let mut records = self.snapshot();
-        records.retain(|record| {
-            let client = &record.client;
-            let limited = LimitedClient::classify(&client.agent, &client.version, client.max_level);
-            limited.is_some() || client.host.is_some()
-        });
+        let records = Vec::from_iter(self.limited.lock().values().cloned());
         self.describe(&records)
     }
 
     fn describe(&self, records: &[Arc<StreamRecord>]) -> Vec<Proxy> {
-        let mut proxies: Vec<Proxy> = records.iter().map(|record| self.proxy(record)).collect();
-        proxies.sort_by(|a, b| a.node.cmp(&b.node));
-        proxies
+        records.iter().map(|record| self.proxy(record)).collect()
     }
 
     fn proxy(&self, record: &StreamRecord) -> Proxy {
@@ -325,126 +356,6 @@ impl ClientRegistry {
 
     fn records(&self) -> MutexGuard<'_, BTreeMap<StreamId, Arc<StreamRecord>>> {
         self.records.lock()
-    }
-}
-
-/// A stream's entry in the registry. Unregisters it on drop.
-#[derive(Debug)]
-pub(crate) struct StreamHandle {
-    registry: Arc<ClientRegistry>,
-    record: Arc<StreamRecord>,
-    /// The stream's entry in the index, and the session's revision of it.
-    interest: Arc<Interest>,
-    interest_revision: Option<u64>,
-}
-
-impl StreamHandle {
-    /// `<namespace>/<workload>`.
-    pub(crate) fn node(&self) -> &str {
-        &self.record.client.node
-    }
-
-    /// Returns the client's user agent.
-    pub(crate) fn agent(&self) -> &str {
-        &self.record.client.agent
-    }
-
-    /// Consumes a pending notification, and registers `waker` to be woken by the next.
-    pub(crate) fn take_notified(&self, waker: &Waker) -> bool {
-        self.record.waker.register(waker);
-        self.record.notified.swap(false, Ordering::AcqRel)
-    }
-
-    /// Pauses a session that has nothing to send, until a change affects it or until `wake_at`.
-    pub(crate) fn pause(&mut self, session: &Session, now: Instant, wake_at: Instant) {
-        self.record_progress(session, now, wake_at);
-        let (id, revision) = (self.record.id, Some(session.interest_revision()));
-        if std::mem::replace(&mut self.interest_revision, revision) != revision {
-            let old = std::mem::replace(&mut self.interest, Arc::new(session.interest()));
-            self.registry
-                .interests
-                .lock()
-                .update(id, &old, &self.interest);
-        }
-        self.record_interest();
-        let is_paused = self
-            .registry
-            .interests
-            .lock()
-            .pause(id, session.examined().sequence);
-        if !is_paused {
-            self.record.notify();
-        }
-    }
-
-    /// Resumes a session, if it is paused. It skips the changes that have not affected it, and must
-    /// then advance to the published snapshot.
-    pub(crate) fn resume(&self, session: &mut Session) {
-        let mut progress = self.record.progress();
-        if let Some(position) = self.registry.interests.lock().resume(self.record.id) {
-            progress.skip_to(position);
-            session.skip_to(position);
-        }
-    }
-
-    fn record_interest(&self) {
-        let mut progress = self.record.progress();
-        if progress.lagging_since.is_none() {
-            progress.acked_interest = Arc::clone(&self.interest);
-        } else if progress.acked_interest != self.interest {
-            progress.acked_interest = Arc::new(Interest::Everything);
-        }
-    }
-
-    fn record_progress(&self, session: &Session, now: Instant, wake_at: Instant) {
-        let (acks, nack) = (session.acks(), session.nack());
-        // Such a client lags, but its indexes advance: it still receives routes and endpoints, and
-        // must not stall the changes that wait for those.
-        let is_frozen = session.lacks_instance();
-        let clean = session.is_idle() && nack.is_none() && !is_frozen;
-        let mut progress = self.record.progress();
-        let progressed = !is_frozen && acks.acked_through() > progress.clean_through;
-        progress.position = session.examined();
-        progress.clean_through = acks.acked_through();
-        progress.answered_through = acks.answered_through();
-        progress.refused_through = acks.nacked_through();
-        progress.lagging_since = match progress.lagging_since {
-            _ if clean => None,
-            Some(since) if !progressed => Some(since),
-            _ => Some(now),
-        };
-        progress.nack = nack.unwrap_or_default();
-        progress.resources = session.resource_count() as u64;
-        progress.older_level = session.older_level();
-        progress.sending_since = None;
-        progress.wake_at = wake_at;
-    }
-
-    /// Records that the connection was handed data to send.
-    pub(crate) fn mark_sending(&self, now: Instant) {
-        let mut progress = self.record.progress();
-        progress.sending_since = Some(now);
-        progress.lagging_since.get_or_insert(now);
-    }
-
-    /// Adds to the count of resource bytes sent.
-    pub(crate) fn record_sent(&self, bytes: u64) {
-        self.record.progress().resource_bytes += bytes;
-    }
-}
-
-impl Drop for StreamHandle {
-    fn drop(&mut self) {
-        let id = self.record.id;
-        let unaffected = self.registry.interests.lock().unaffected_through(id);
-        if let Some(position) = unaffected {
-            self.record.progress().skip_to(position);
-        }
-        self.registry.closed.lock().insert(&self.record);
-        self.registry.records().remove(&id);
-        let mut interests = self.registry.interests.lock();
-        interests.update(id, &self.interest, &Interest::none());
-        interests.resume(id);
     }
 }
 

@@ -4,7 +4,7 @@
 //! A stream *pauses* when it has nothing to send. Until a change affects it, it is up to date with
 //! every later snapshot, and skips those changes when it resumes.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use xds_api::type_url::TypeUrl;
@@ -124,6 +124,16 @@ const fn affects_every_envoy(key: &InvalidationKey) -> bool {
     }
 }
 
+/// The streams that a change may affect: all but those in the set.
+#[derive(Debug, Default)]
+pub(super) struct ChangeReach(HashSet<StreamId>);
+
+impl ChangeReach {
+    pub(super) fn includes(&self, stream: StreamId) -> bool {
+        !self.0.contains(&stream)
+    }
+}
+
 /// The interests of all streams of a controller.
 #[derive(Debug, Default)]
 pub(super) struct InterestIndex {
@@ -206,6 +216,21 @@ impl InterestIndex {
             unaffected.map(|it| *it = Some(previous)).is_some()
         });
         affected
+    }
+
+    /// Returns the streams that a change may affect, if it followed the snapshot `sequence`.
+    pub(super) fn reach(&self, sequence: u64, change: &Invalidation) -> ChangeReach {
+        match change {
+            Invalidation::Keys(keys) if sequence == self.latest.sequence => {
+                let interested = HashSet::<StreamId>::from_iter(self.interested_in(keys));
+                // Only a paused stream's interest is known to be current.
+                let is_spared = |(stream, affected): (&StreamId, &Option<SnapshotPosition>)| {
+                    (affected.is_none() && !interested.contains(stream)).then_some(*stream)
+                };
+                ChangeReach(self.paused.iter().filter_map(is_spared).collect())
+            }
+            _ => ChangeReach::default(),
+        }
     }
 
     fn interested_in(&self, keys: &BTreeSet<InvalidationKey>) -> Vec<StreamId> {

@@ -1,14 +1,18 @@
 //! Three controllers in a large simulated cluster whose pods are replaced all the time. Measures
 //! the time from a change to its ACKs, memory, CPU and elections, and then the recovery after all
-//! controllers are killed at once.
+//! controllers are killed at once. A last run kills only the leader, and fails if deleted pods then
+//! stay endpoints.
 //!
 //! Run it with `make bench ARGS=scale`. `SIZES` lists the runs as `<pods>:<proxies>`, separated by
 //! commas. `CHURN_SECONDS` sets the length of the steady phase. `BASELINE` adds a run of each size
 //! with other controllers: a directory of binaries, or `released` for the unoptimized build of the
 //! last release that the tests use. That run has no routes and policies, nor has any with
 //! `POLICIES=0`. `CHURN_RATE` sets the pods that are replaced each second.
+//!
+//! `FAILOVER` lists the sizes of the last run in the same way. Either list alone omits the other.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
+mod failover;
 mod generator;
 mod testbed;
 mod usage;
@@ -30,6 +34,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Two cores can just drive the last size. On a larger machine, try `100000:30000`.
 const SIZES: &str = "100:100,10000:9000,100000:6000,100000:15000";
+/// With many more proxies, those of the killed leader keep two cores busy for seconds.
+const FAILOVER_SIZES: &str = "100000:1000";
 const CHURN_SECONDS: u64 = 60;
 /// The descriptors of a controller that are not for proxies, with room for an uneven spread.
 const SPARE_DESCRIPTORS: u64 = 2_000;
@@ -54,14 +60,11 @@ async fn bench() -> anyhow::Result<()> {
     let most = u32::try_from(descriptors / 2 * CONTROLLERS as u64).unwrap_or(u32::MAX);
     let seconds = std::env::var("CHURN_SECONDS").map_or(Ok(CHURN_SECONDS), |it| it.parse());
     let duration = Duration::from_secs(seconds.context("CHURN_SECONDS must be a number")?);
-    for size in std::env::var("SIZES")
-        .as_deref()
-        .unwrap_or(SIZES)
-        .split(',')
-    {
-        let (pods, proxies) = size.split_once(':').context("a size is <pods>:<proxies>")?;
-        let (pods, proxies): (u32, u32) = (pods.parse()?, proxies.parse()?);
-        ensure!(pods >= proxies.max(100), "{size} has too few pods");
+    let (sizes, failover_sizes) = match (std::env::var("SIZES"), std::env::var("FAILOVER")) {
+        (Err(_), Err(_)) => (SIZES.to_owned(), FAILOVER_SIZES.to_owned()),
+        (sizes, failover) => (sizes.unwrap_or_default(), failover.unwrap_or_default()),
+    };
+    for (pods, proxies) in parse_sizes(&sizes)? {
         if proxies > most {
             println!("\nThe open file limit allows only {most} of {proxies} proxies");
         }
@@ -75,7 +78,26 @@ async fn bench() -> anyhow::Result<()> {
             measure_restart(&mut testbed).await?;
         }
     }
+    for (pods, proxies) in parse_sizes(&failover_sizes)? {
+        let topology = Topology { pods, has_policies };
+        let binary = Binaries::get().controller();
+        let mut testbed = Testbed::start(&binary, topology, proxies.min(most)).await?;
+        failover::measure(&mut testbed).await?;
+    }
     Ok(())
+}
+
+/// Returns the pods and the proxies of each run.
+fn parse_sizes(text: &str) -> anyhow::Result<Vec<(u32, u32)>> {
+    let mut sizes = Vec::new();
+    for size in text.split_terminator(',') {
+        let (pods, proxies) = size.split_once(':').context("a size is <pods>:<proxies>")?;
+        let pods: u32 = pods.parse()?;
+        let proxies: u32 = proxies.parse()?;
+        ensure!(pods >= proxies.max(100), "{size} has too few pods");
+        sizes.push((pods, proxies));
+    }
+    Ok(sizes)
 }
 
 /// Returns the controller to compare with.

@@ -1,5 +1,6 @@
 //! The controllers, the simulated API server and the generators of one run.
 
+use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,7 +8,9 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
 use maille_tests::cluster::Cluster;
-use maille_tests::simulation::{Observations, SimulatedApiServer, SimulatedPod, Topology};
+use maille_tests::simulation::{
+    Observations, SimulatedApiServer, SimulatedFleet, SimulatedPod, Topology,
+};
 use maille_tests::{proc_stats, wait};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -38,7 +41,7 @@ pub(crate) struct Testbed {
     pub(crate) cluster: Cluster,
     binary: PathBuf,
     without_proxies: Usage,
-    api: SimulatedApiServer,
+    pub(crate) api: SimulatedApiServer,
     topology: Topology,
     /// The slots below this have a proxy.
     pub(crate) proxies: u32,
@@ -47,6 +50,8 @@ pub(crate) struct Testbed {
     /// The number of replacements so far, and the time of the next.
     replaced: u64,
     next_replacement: Instant,
+    /// The pods whose proxies start at the end of this round.
+    new_pods: Vec<SimulatedPod>,
 }
 
 impl Testbed {
@@ -81,7 +86,7 @@ impl Testbed {
         println!("  all statuses are written after {:.1?}", started.elapsed());
         let without_proxies = Usage::after_start(&cluster).await?;
         without_proxies.print_per_pod(empty, pods);
-        let addresses = Vec::from_iter(cluster.controllers.iter().map(|it| it.address("xds")));
+        let addresses = xds_addresses(&cluster);
         let generators = (0..proxies.div_ceil(PROXIES_PER_GENERATOR))
             .map(|_| Generator::start(topology, &addresses));
         let mut testbed = Self {
@@ -95,6 +100,7 @@ impl Testbed {
             rate,
             replaced: 0,
             next_replacement: Instant::now(),
+            new_pods: Vec::new(),
         };
         print!("  without proxies,");
         crate::print_memory(&testbed)?;
@@ -130,17 +136,56 @@ impl Testbed {
 
     /// Replaces pods at a steady rate for one round, and returns what the proxies have seen.
     pub(crate) async fn churn(&mut self) -> anyhow::Result<Observations> {
-        let (end, mut pods) = (Instant::now() + ROUND, Vec::new());
+        let end = Instant::now() + ROUND;
+        let before = self.replaced;
         while self.next_replacement < end {
             sleep_until(self.next_replacement).await;
-            pods.push(self.api.replace(self.topology.churned_slot(self.replaced)));
+            self.replace(self.topology.churned_slot(self.replaced));
             self.replaced += 1;
             self.next_replacement += Duration::from_secs(1) / self.rate.get();
         }
-        if pods.is_empty() {
+        if self.replaced == before {
             sleep_until(end).await;
         }
+        let pods = std::mem::take(&mut self.new_pods);
         self.exchange(&pods).await
+    }
+
+    /// Replaces the pod of a slot.
+    pub(crate) fn replace(&mut self, slot: u32) {
+        self.new_pods.push(self.api.replace(slot));
+    }
+
+    /// Returns up to `count` slots without a proxy, which the churn reaches last.
+    pub(crate) fn idle_slots(&self, count: usize) -> Vec<u32> {
+        let slots = self.topology.least_churned_slots();
+        let idle = slots.filter(|slot| *slot >= self.proxies);
+        idle.take(count).collect()
+    }
+
+    /// Creates a fleet for proxies in this process.
+    pub(crate) fn new_fleet(&self) -> SimulatedFleet {
+        SimulatedFleet::new(self.topology, &xds_addresses(&self.cluster))
+    }
+
+    /// Returns the index of the leader.
+    pub(crate) async fn leader(&self) -> anyhow::Result<usize> {
+        let observing = gauges(&self.cluster, "kubernetes_observing").await?;
+        let leader = observing.iter().position(|it| *it == 1);
+        leader.context("no controller watches Kubernetes")
+    }
+
+    /// Starts a killed controller, and waits without churn until it has caught up.
+    pub(crate) async fn restore_controller(&mut self, index: usize) -> anyhow::Result<()> {
+        self.cluster.start_binary(index, &self.binary)?;
+        let compare = async || {
+            let indexes = gauges(&self.cluster, "mesh_index").await?;
+            ensure!(indexes.iter().all(|it| *it == indexes[0]), "{indexes:?}");
+            anyhow::Ok(())
+        };
+        wait::until_slow("the controller catches up", STARTUP_TIMEOUT, compare).await?;
+        self.next_replacement = Instant::now();
+        Ok(())
     }
 
     async fn exchange(&mut self, pods: &[SimulatedPod]) -> anyhow::Result<Observations> {
@@ -192,6 +237,10 @@ impl Testbed {
             simulation: simulation.sum::<anyhow::Result<_>>()?,
         })
     }
+}
+
+fn xds_addresses(cluster: &Cluster) -> Vec<SocketAddr> {
+    Vec::from_iter(cluster.controllers.iter().map(|it| it.address("xds")))
 }
 
 /// Returns the number of pods that are replaced each second.

@@ -1,13 +1,11 @@
 //! Scaling benchmark: the time and memory that 1,000 and 10,000 Services, endpoints, policies and
 //! connections take in a mesh of one controller and two sidecars. Ten times the work should cost
-//! at most ten times as much. The case `growth` measures single operations in a mesh with policies.
+//! at most ten times as much.
 //!
 //! Run it with `make bench ARGS=scaling`. `CASES` (comma-separated names) shortens it.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 mod case;
-mod estate;
-mod growth;
 
 use std::time::{Duration, Instant};
 
@@ -56,9 +54,6 @@ async fn main() -> anyhow::Result<()> {
         let large = medians(case, SIZES[1]).await?;
         let cell = |column: usize| format_cell(small[column], large[column]);
         print_row(case.name(), std::array::from_fn(cell));
-    }
-    if is_selected(growth::NAME) {
-        growth::run().await?;
     }
     Ok(())
 }

@@ -1,72 +1,128 @@
-//! Two hours of traffic through a mesh that never rests: five-minute certificates, workloads and
-//! pods that are replaced, policy changes, taps, a gateway, a peering, and a controller that is
-//! killed every five minutes. Fails if a request does, or if a process keeps growing.
+//! Ages a mesh by events, and fails if a request does or if a process keeps growing.
 //!
-//! Run it with `make bench ARGS=soak`. `SOAK_MINUTES` changes its length.
+//! The run has three parts with the same events. The first takes one controller, the survivor, to
+//! its limits. The last must then cost as much as the second. Nothing is paced by the clock.
+//!
+//! Run it with `make bench ARGS=soak`. `SOAK_CYCLES` shortens each third for a trial.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
+mod verdicts;
+mod clock;
 mod sites;
+mod applies;
+mod pods;
+mod leadership;
 mod disturbances;
+mod scrape;
+mod disk;
+mod monitor;
+mod events;
+mod limits;
 mod usage;
+mod sizing;
+mod third;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use maille_tests::gateway::{EdgeClient, SteadyLoad};
-use tokio::time::{Instant, MissedTickBehavior};
 
-use crate::disturbances::Disturbances;
-use crate::sites::Sites;
+use crate::disturbances::{CYCLE_ROUNDS, Disturbances};
+use crate::monitor::Monitor;
+use crate::sites::{SURVIVOR, Sites};
+use crate::third::Third;
 use crate::usage::UsageLog;
+use crate::verdicts::Verdicts;
 
-/// Growth is measured from the middle of the second quarter. The statistics take until then, about
-/// 45 minutes, to reach their limit.
-const MINUTES: u64 = 120;
+/// The cycles in each third. Fewer would not rewrite sled's file often enough.
+const CYCLES: u64 = 8;
+const TIME_LIMIT: Duration = Duration::from_mins(45);
 /// The requests a second on each path.
 const RATE: u32 = 20;
-/// The seconds between two samples of the processes' usage.
-const SAMPLE_SECONDS: u64 = 10;
+
+struct Soak {
+    /// The requests on each path, with its description.
+    loads: [(&'static str, SteadyLoad); 3],
+    monitor: Monitor,
+    disturbances: Disturbances,
+    sites: Sites,
+    started: Instant,
+}
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> anyhow::Result<()> {
     maille_tests::proc_stats::raise_open_files()?;
-    let minutes = std::env::var("SOAK_MINUTES").map_or(Ok(MINUTES), |it| it.parse());
-    let duration = Duration::from_secs(minutes.context("SOAK_MINUTES must be a number")? * 60);
-    let mut sites = Sites::start().await?;
-    println!("The logs are in {}", sites.east.cluster.path().display());
-    let mut disturbances = Disturbances::new(&sites);
-    // A proxy may not repeat a POST that a server could have seen.
-    let loads = sites.entries.map(|(path, address)| {
-        (
-            path,
-            SteadyLoad::start(&EdgeClient::http(address), "POST /", RATE),
-        )
-    });
+    let cycles = std::env::var("SOAK_CYCLES").map_or(Ok(CYCLES), |it| it.parse());
+    let cycles = cycles.context("SOAK_CYCLES must be a number")?;
+    let mut soak = Soak::start().await?;
+    let thirds = [
+        soak.run_third("first", cycles).await?,
+        soak.run_third("second", cycles).await?,
+        soak.run_third("last", cycles).await?,
+    ];
 
-    let (started, mut usage) = (Instant::now(), UsageLog::default());
-    let mut ticks = tokio::time::interval(Duration::from_secs(1));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut done = 0;
-    while started.elapsed() < duration {
-        ticks.tick().await;
-        // Steps that take longer than a second must not delay the later ones.
-        while done < started.elapsed().as_secs() {
-            done += 1;
-            disturbances.step(&mut sites, done).await?;
-            if done % SAMPLE_SECONDS == 0 {
-                usage.sample(&sites, Duration::from_secs(done)).await?;
-            }
-        }
-        for (path, load) in &loads {
-            let result = load.continue_for(Duration::ZERO).await;
-            result.with_context(|| format!("a request {path} failed after {done} s"))?;
-        }
-    }
-
-    for (path, load) in loads {
+    println!();
+    let mut verdicts = Verdicts::default();
+    for (path, load) in soak.loads {
         let (counts, _) = load.finish().await?;
         println!("{} requests {path}, and none failed", counts.succeeded);
     }
-    disturbances.report()?;
-    usage.report(duration)
+    soak.disturbances.check_effects(&mut verdicts);
+    third::check(&thirds, &mut verdicts)?;
+    let elapsed = soak.started.elapsed();
+    let minutes = elapsed.as_secs_f64() / 60.0;
+    verdicts.add(
+        elapsed <= TIME_LIMIT,
+        format_args!("the run took {minutes:.1} minutes"),
+    );
+    verdicts.finish()?;
+    ensure!(cycles >= CYCLES, "this was a trial; unset SOAK_CYCLES");
+    println!("The soak passed");
+    Ok(())
+}
+
+impl Soak {
+    async fn start() -> anyhow::Result<Self> {
+        let started = Instant::now();
+        let sites = Sites::start().await?;
+        println!("The logs are in {}", sites.east.cluster.path().display());
+        // A proxy may not repeat a POST that a server could have seen.
+        let loads = sites.entries.map(|(path, address)| {
+            let client = EdgeClient::http(address);
+            (path, SteadyLoad::start(&client, "POST /", RATE))
+        });
+        let survivor = &sites.east.cluster.controllers[SURVIVOR];
+        Ok(Self {
+            loads,
+            monitor: Monitor::start(survivor, sites.backups()).await?,
+            disturbances: Disturbances::start(&sites).await?,
+            sites,
+            started,
+        })
+    }
+
+    async fn run_third(&mut self, name: &'static str, cycles: u64) -> anyhow::Result<Third> {
+        println!("\nThe {name} third");
+        let mut usage = UsageLog::default();
+        for _ in 0..cycles {
+            for _ in 0..CYCLE_ROUNDS {
+                self.disturbances.run_round(&mut self.sites).await?;
+                usage.sample(&self.sites)?;
+                for (path, load) in &self.loads {
+                    let result = load.continue_for(Duration::ZERO).await;
+                    result.with_context(|| format!("a request {path} failed"))?;
+                }
+            }
+            let seconds = self.started.elapsed().as_secs();
+            println!("  after {seconds:4} s: {}", self.monitor.progress()?);
+        }
+        let third = Third {
+            name,
+            cycles,
+            survivor: self.monitor.take_period().await?,
+            usage,
+        };
+        third.print()?;
+        Ok(third)
+    }
 }

@@ -94,7 +94,7 @@ pub async fn acknowledged(
     (node, kind): (&str, &str),
     index: u64,
 ) -> anyhow::Result<()> {
-    let proxies = client.proxies(api::ProxiesRequest {}).await?;
+    let proxies = client.proxies(api::ProxiesRequest::default()).await?;
     let proxies = proxies.into_inner().proxies;
     let is_target = |proxy: &&api::Proxy| proxy.node == node && proxy.kind.starts_with(kind);
     let proxy = proxies.iter().find(is_target);

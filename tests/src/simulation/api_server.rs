@@ -2,12 +2,13 @@
 
 use std::convert::Infallible;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
+use futures_util::stream;
 use http::{Request, Response, Uri};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
@@ -20,6 +21,7 @@ use tempfile::NamedTempFile;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::objects::{self, GATEWAY_API};
@@ -78,6 +80,11 @@ impl SimulatedApiServer {
         self.kubeconfig.path().to_owned()
     }
 
+    /// Creates an object beside those of the topology.
+    pub fn create(&self, plural: &str, object: Value) {
+        self.store.send_modify(|store| store.create(plural, object));
+    }
+
     /// Returns the current pod of a slot.
     pub fn pod(&self, slot: u32) -> SimulatedPod {
         self.pods()[slot as usize]
@@ -97,6 +104,24 @@ impl SimulatedApiServer {
             store.delete("pods", objects::pod(old));
         });
         new
+    }
+
+    /// Rejects new watches of pods from any earlier version, as a restarted server does.
+    pub fn forget_history(&self) {
+        self.store
+            .send_modify(|store| store.oldest_version = store.version);
+    }
+
+    /// Delays the pages of a list of pods, by this much in total.
+    pub fn set_pod_list_time(&self, time: Duration) {
+        let pods = self.pods().len() as u32;
+        self.store
+            .send_modify(|store| store.time_per_pod = time / pods);
+    }
+
+    /// Returns the number of complete lists of pods so far.
+    pub fn pod_lists(&self) -> u64 {
+        self.store.borrow().pod_lists.load(Ordering::Relaxed)
     }
 
     /// Returns the number of routes that are not accepted yet, and of policies that are not live.
@@ -156,6 +181,10 @@ async fn handle(
         [.., plural] => {
             let token: String = parameter(&head.uri, "continue").unwrap_or_default();
             let limit = parameter(&head.uri, "limit").unwrap_or(usize::MAX);
+            let time_per_pod = store.borrow().time_per_pod;
+            if plural == "pods" && !time_per_pod.is_zero() {
+                sleep(time_per_pod * u32::try_from(limit).unwrap_or_default()).await;
+            }
             store.borrow().list(plural, &token, limit)
         }
         [] => anyhow::bail!("the request has no path"),
@@ -163,19 +192,35 @@ async fn handle(
     Ok(Response::new(Full::from(response).boxed_unsync()))
 }
 
-/// Streams the events after the request's resource version, until its timeout.
+/// Streams the events after the request's resource version until its timeout, and then a bookmark.
 fn events(store: watch::Receiver<ObjectStore>, plural: String, uri: &Uri) -> Body {
     let seen: u64 = parameter(uri, "resourceVersion").unwrap_or_default();
-    let batches = stream::unfold((store, plural, seen), async |(mut store, plural, seen)| {
+    if plural == "pods" && seen < store.borrow().oldest_version {
+        let status =
+            json!({"kind": "Status", "status": "Failure", "reason": "Expired", "code": 410});
+        let event = json!({"type": "ERROR", "object": status});
+        return Full::from(format!("{event}\n")).boxed_unsync();
+    }
+    let timeout = Duration::from_secs(parameter(uri, "timeoutSeconds").unwrap_or(60));
+    let deadline = Instant::now() + timeout;
+    let batches = stream::unfold(Some((store, plural, seen)), move |state| async move {
+        let (mut store, plural, seen) = state?;
         let has_events = |store: &ObjectStore| store.events_after(&plural, seen).next().is_some();
-        let current = store.wait_for(has_events).await.ok()?;
-        let lines: String = current.events_after(&plural, seen).collect();
+        let waiting = timeout_at(deadline, store.wait_for(has_events));
+        let is_open = matches!(waiting.await, Ok(Ok(_))) && Instant::now() < deadline;
+        let current = store.borrow();
+        let mut lines: String = current.events_after(&plural, seen).collect();
         let seen = current.version;
         drop(current);
-        Some((Ok(Frame::data(Bytes::from(lines))), (store, plural, seen)))
+        if !is_open {
+            let metadata = json!({"resourceVersion": seen.to_string()});
+            let object = json!({"apiVersion": "v1", "kind": plural, "metadata": metadata});
+            lines += &format!("{}\n", json!({"type": "BOOKMARK", "object": object}));
+        }
+        let next = is_open.then_some((store, plural, seen));
+        Some((Ok(Frame::data(Bytes::from(lines))), next))
     });
-    let timeout = Duration::from_secs(parameter(uri, "timeoutSeconds").unwrap_or(60));
-    StreamBody::new(batches.take_until(tokio::time::sleep(timeout))).boxed_unsync()
+    StreamBody::new(batches).boxed_unsync()
 }
 
 fn parameter<T: std::str::FromStr>(uri: &Uri, name: &str) -> Option<T> {

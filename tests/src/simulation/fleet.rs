@@ -1,6 +1,6 @@
 //! The simulated sidecars of one process.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,6 +18,7 @@ pub struct SimulatedFleet {
     topology: Topology,
     controllers: Arc<[SocketAddr]>,
     observations: Arc<Mutex<Observations>>,
+    retains_endpoints: bool,
     /// By slot.
     proxies: HashMap<u32, (Arc<SimulatedProxy>, AbortOnDropHandle<Infallible>)>,
 }
@@ -29,8 +30,28 @@ impl SimulatedFleet {
             topology,
             controllers: controllers.into(),
             observations: Arc::default(),
+            retains_endpoints: false,
             proxies: HashMap::new(),
         }
+    }
+
+    /// Makes the sidecars retain their endpoints, for [`Self::has_endpoint`].
+    #[must_use]
+    pub fn retaining_endpoints(mut self) -> Self {
+        self.retains_endpoints = true;
+        self
+    }
+
+    /// Returns whether any sidecar has a pod among its retained endpoints.
+    pub fn has_endpoint(&self, pod: SimulatedPod) -> bool {
+        self.proxies.values().any(|(it, _)| it.has_endpoint(pod))
+    }
+
+    /// Returns the slots of the pods that the sidecars subscribe to.
+    pub fn subscribed_slots(&self) -> Vec<u32> {
+        let services = self.proxies.values().flat_map(|(it, _)| &it.dependencies);
+        let slots = BTreeSet::from_iter(services.flat_map(|service| service.slots()));
+        slots.into_iter().collect()
     }
 
     /// Starts a pod's sidecar, and stops that of the slot's previous pod.
@@ -46,6 +67,7 @@ impl SimulatedFleet {
             current_as_of: Default::default(),
             is_reporting: Default::default(),
             renewed_at: Default::default(),
+            endpoints: self.retains_endpoints.then(Mutex::default),
         });
         let running = Arc::clone(&proxy);
         let task = AbortOnDropHandle::new(tokio::spawn(async move { running.run().await }));

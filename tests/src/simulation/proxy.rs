@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use bytes::Bytes;
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
@@ -18,9 +19,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use xds_api::backoff::Backoff;
 use xds_api::delta::{Client, Received};
-use xds_api::envoy::config::core::v3::Node;
 use xds_api::maille::v1::{CertifyRequest, CertifyResponse};
-use xds_api::node::{LEVEL, MULTIPLEX_HEADER, NATIVE_AGENT, NodeInfo, URGENT_ALPN};
+use xds_api::node::{LEVEL, MULTIPLEX_HEADER, URGENT_ALPN};
 use xds_api::type_url::TypeUrl;
 
 use super::dial::{CONNECT_TIMEOUT, ControllerConnection, Dialer, OPEN_TIMEOUT};
@@ -30,7 +30,7 @@ use crate::cluster::TRUST_DOMAIN;
 use crate::identity::{self, TestIdentity};
 use crate::xds_stream::DELTA_ADS_PATH;
 
-const CERTIFY_PATH: &str = "/maille.v1.Identity/Certify";
+pub(super) const CERTIFY_PATH: &str = "/maille.v1.Identity/Certify";
 const CERTIFY_TIMEOUT: Duration = Duration::from_secs(10);
 const CERTIFY_BACKOFF: Backoff =
     Backoff::jittered(Duration::from_millis(100), Duration::from_secs(5));
@@ -82,6 +82,8 @@ pub(super) struct SimulatedProxy {
     pub(super) current_as_of: AtomicU64,
     pub(super) is_reporting: AtomicBool,
     pub(super) renewed_at: AtomicU64,
+    /// The encoded endpoints of each cluster, if they are retained.
+    pub(super) endpoints: Option<Mutex<BTreeMap<Arc<str>, Bytes>>>,
 }
 
 /// The xDS state that outlives a stream.
@@ -150,6 +152,17 @@ impl SimulatedProxy {
         }
     }
 
+    /// Returns whether a pod is among the retained endpoints.
+    pub(super) fn has_endpoint(&self, pod: SimulatedPod) -> bool {
+        let Some(endpoints) = &self.endpoints else {
+            return false;
+        };
+        let endpoints = endpoints.lock().unwrap_or_else(PoisonError::into_inner);
+        let name = pod.name();
+        let encoded = endpoints.get(&*pod.service().cluster());
+        encoded.is_some_and(|bytes| bytes.windows(name.len()).any(|it| it == name.as_bytes()))
+    }
+
     fn observe(&self, change: impl FnOnce(&mut Observations)) {
         change(
             &mut self
@@ -185,18 +198,6 @@ impl SimulatedProxy {
         Arc::new(tls)
     }
 
-    fn node(&self) -> Node {
-        let claim = NodeInfo {
-            namespace: self.pod.service().namespace(),
-            workload: self.pod.name(),
-            service_account: self.pod.service().name(),
-            agent: NATIVE_AGENT.to_owned(),
-            level: Some(LEVEL),
-            ..NodeInfo::default()
-        };
-        claim.to_node()
-    }
-
     /// Gets a certificate, and returns its TLS config and the time until its renewal.
     async fn certificate(&self) -> (Arc<ClientConfig>, Duration) {
         let mut backoff = CERTIFY_BACKOFF;
@@ -224,11 +225,11 @@ impl SimulatedProxy {
             .await?;
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let csr = CertificateParams::default().serialize_request(&key)?;
-        let (namespace, account) = (self.pod.service().namespace(), self.pod.service().name());
+        let account = self.pod.service().name();
         let mut call = connection.open(CERTIFY_PATH).await?;
         call.send(&CertifyRequest {
             csr: csr.der().to_vec().into(),
-            service_account_token: format!("{namespace}:{account}/{}", self.pod.name()),
+            service_account_token: self.pod.token(),
             level: LEVEL,
             ..CertifyRequest::default()
         })?;
@@ -302,7 +303,7 @@ impl SimulatedProxy {
         };
         let connection = Arc::new(connection?);
         let mut stream = connection.open(DELTA_ADS_PATH).await?;
-        for request in state.client.connect(self.node()) {
+        for request in state.client.connect(self.pod.xds_node()) {
             stream.send(&request)?;
         }
         let headers = timeout(OPEN_TIMEOUT, stream.headers()).await;
@@ -341,6 +342,10 @@ impl SimulatedProxy {
             self.observe(|seen| seen.start_millis.push(now.saturating_sub(self.pod.created)));
         }
         for resource in &received.resources {
+            if let Some(endpoints) = &self.endpoints {
+                let mut endpoints = endpoints.lock().unwrap_or_else(PoisonError::into_inner);
+                endpoints.insert(Arc::clone(&resource.name), resource.body.clone());
+            }
             let times: Vec<u64> = creation_times(&resource.body).collect();
             let latest = times.iter().copied().max().unwrap_or_default();
             if let Some(known) = newest.insert(Arc::clone(&resource.name), latest) {
@@ -420,7 +425,10 @@ impl SimulatedProxy {
 
     /// Reports until a stream fails. Returns `false` if the controller rejects the streams.
     async fn report_on(&self, connection: &ControllerConnection, state: &mut Reporting) -> bool {
-        let opening = timeout(OPEN_TIMEOUT, ReportStreams::open(connection, self.node()));
+        let opening = timeout(
+            OPEN_TIMEOUT,
+            ReportStreams::open(connection, self.pod.xds_node()),
+        );
         let (error, may_retry) = match opening.await {
             Ok(Ok(streams)) => {
                 state.backoff.reset();

@@ -24,7 +24,8 @@ use crate::grpc_stream::GrpcStream;
 use crate::reporters::log_normal;
 
 /// The gRPC method of load reports.
-const LOADS_PATH: &str = "/envoy.service.load_stats.v3.LoadReportingService/StreamLoadStats";
+pub(super) const LOADS_PATH: &str =
+    "/envoy.service.load_stats.v3.LoadReportingService/StreamLoadStats";
 /// The gRPC method of traffic reports.
 pub const TRAFFIC_PATH: &str = "/maille.v1.TrafficReporting/StreamTraffic";
 /// The Services with which a proxy has traffic in each direction.
@@ -126,7 +127,7 @@ impl ReportStreams {
     }
 }
 
-fn load_report(peers: &[SimulatedService], period: Duration) -> LoadStatsRequest {
+pub(super) fn load_report(peers: &[SimulatedService], period: Duration) -> LoadStatsRequest {
     let stats = |service: &SimulatedService| ClusterStats {
         cluster_name: service.cluster(),
         upstream_locality_stats: vec![UpstreamLocalityStats {
@@ -146,7 +147,11 @@ fn load_report(peers: &[SimulatedService], period: Duration) -> LoadStatsRequest
     }
 }
 
-fn traffic_report(peers: &[SimulatedService], period: Duration, sequence: u64) -> TrafficReport {
+pub(super) fn traffic_report(
+    peers: &[SimulatedService],
+    period: Duration,
+    sequence: u64,
+) -> TrafficReport {
     let stats = TrafficStats {
         requests: REQUESTS,
         latency: Some(log_normal(Duration::from_millis(20), REQUESTS)),

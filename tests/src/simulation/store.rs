@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -11,6 +13,12 @@ use serde_json::{Value, json};
 pub(super) struct ObjectStore {
     /// The latest resource version.
     pub(super) version: u64,
+    /// A watch of pods from an earlier version gets `410 Gone`.
+    pub(super) oldest_version: u64,
+    /// The time that a list takes for each pod.
+    pub(super) time_per_pod: Duration,
+    /// The lists of pods that have reached their last page.
+    pub(super) pod_lists: AtomicU64,
     kinds: HashMap<String, Collection>,
 }
 
@@ -64,6 +72,9 @@ impl ObjectStore {
                 items.push(json.as_str());
                 next = (items.len() == limit).then(|| format!("{version}_{name}"));
             }
+        }
+        if plural == "pods" && next.is_none() {
+            self.pod_lists.fetch_add(1, Ordering::Relaxed);
         }
         let metadata = json!({"resourceVersion": version, "continue": next});
         format!(r#"{{"metadata":{metadata},"items":[{}]}}"#, items.join(","))

@@ -1,9 +1,12 @@
 //! The names, addresses and dependencies of a simulated cluster's objects.
 
 use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
+use xds_api::envoy::config::core::v3::Node;
+use xds_api::node::{LEVEL, NATIVE_AGENT, NodeInfo};
 
 /// The pods of each Service.
 const REPLICAS: u32 = 5;
@@ -63,6 +66,12 @@ impl Topology {
         REPLICAS + (number * STRIDE % u64::from(self.pods - REPLICAS)) as u32
     }
 
+    /// Returns the slots outside Service 0, starting with the last that the churn reaches.
+    pub fn least_churned_slots(self) -> impl Iterator<Item = u32> {
+        let numbers = (0..u64::from(self.pods - REPLICAS)).rev();
+        numbers.map(move |number| self.churned_slot(number))
+    }
+
     /// Returns the Services that a pod calls, starting with Service 0.
     pub(super) fn dependencies(self, pod: SimulatedPod) -> Vec<SimulatedService> {
         let others = self.services() - 1;
@@ -94,6 +103,10 @@ impl SimulatedService {
         format!("{}/{}:80", self.namespace(), self.name())
     }
 
+    pub(super) fn slots(self) -> Range<u32> {
+        self.0 * REPLICAS..(self.0 + 1) * REPLICAS
+    }
+
     /// Returns the Service's first pod as it was at the start, except for its name.
     pub(super) fn first_pod(self) -> SimulatedPod {
         SimulatedPod {
@@ -111,6 +124,25 @@ impl SimulatedPod {
 
     pub(super) fn name(self) -> String {
         format!("pod-{}{TIME_PREFIX}{}", self.slot, self.created)
+    }
+
+    /// Returns a service account token that the simulated API server accepts.
+    pub(super) fn token(self) -> String {
+        let service = self.service();
+        format!("{}:{}/{}", service.namespace(), service.name(), self.name())
+    }
+
+    /// Returns the node that the pod's sidecar sends to a controller.
+    pub(super) fn xds_node(self) -> Node {
+        let claim = NodeInfo {
+            namespace: self.service().namespace(),
+            workload: self.name(),
+            service_account: self.service().name(),
+            agent: NATIVE_AGENT.to_owned(),
+            level: Some(LEVEL),
+            ..NodeInfo::default()
+        };
+        claim.to_node()
     }
 
     pub(super) fn node(self) -> u32 {

@@ -10,3 +10,4 @@ mod drill;
 mod lockouts;
 mod safeguards;
 mod damage;
+mod backups;

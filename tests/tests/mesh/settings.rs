@@ -119,7 +119,7 @@ async fn certificates_have_the_configured_lifetime() -> anyhow::Result<()> {
     ))
     .await?;
     let mut admin = mesh.cluster.any_admin().await?;
-    let proxies = admin.proxies(ProxiesRequest {}).await?;
+    let proxies = admin.proxies(ProxiesRequest::default()).await?;
     let proxies = proxies.into_inner().proxies;
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
     let remaining = |node: &str| {

@@ -182,7 +182,7 @@ async fn each_controller_alone_has_the_recorded_mesh(release: Release) -> anyhow
     for name in CONTROLLERS {
         let process = recording.start(name)?;
         wait::until_slow("the log is replayed", TIMEOUT, async || {
-            let status = &recording.json(name, "status").await?[0];
+            let status = &recording.json(name, "status --hashes").await?[0];
             ensure!(hashes(status) == hashes(recorded), "{status}");
             Ok(())
         })

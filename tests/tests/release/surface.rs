@@ -21,7 +21,10 @@ type Lines = BTreeSet<String>;
 
 /// The starts of the recorded lines that are gone on purpose. Each has an upgrade step in the
 /// changelog. Empty this list after a release.
-const REMOVED: &[&str] = &["maille_controller_kubernetes_doubted "];
+const REMOVED: &[&str] = &[
+    "maille_controller_kubernetes_doubted ",
+    "status: [].resourceHashes.",
+];
 
 fn check(part: &str, current: &Lines) -> anyhow::Result<()> {
     let release = Release::LAST;

@@ -103,7 +103,7 @@ async fn wait_for_equal_hashes(cluster: &Cluster) -> anyhow::Result<()> {
         "all controllers serve the same bytes",
         TIMEOUT,
         async || {
-            let output = cluster.cli(&["status", "-ojson"]).await?;
+            let output = cluster.cli(&["status", "-ojson", "--hashes"]).await?;
             let statuses: [Value; 3] = serde_json::from_str(&output.stdout)?;
             for key in ["meshHash", "resourceHashes"] {
                 let first = &statuses[0][key];

@@ -1,6 +1,7 @@
 //! Upgrades of a running mesh from the binaries of the last release, which `tests/peers/fetch
 //! released` builds from the git history.
 
+mod backups;
 mod balancing;
 mod check;
 mod configuration;

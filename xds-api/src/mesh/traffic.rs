@@ -11,6 +11,8 @@ use crate::util::histogram::add_sparse;
 pub const WINDOW_SECONDS: RangeInclusive<u32> = 10..=900;
 /// The windows that a query may cover, in seconds. Controllers retain the longest.
 pub const HISTORY_SECONDS: RangeInclusive<u32> = 10..=86_400;
+/// The limit on the `any_of` of a query. Each selector is compared with every flow.
+pub const MAX_SELECTORS: usize = 64;
 /// The most tables that a resent period names. A rolling restart of five controllers stays below.
 pub const MAX_HOLDERS: usize = 8;
 /// The most periods that a proxy resends.

@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls_pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
 use tokio_rustls::TlsConnector;
 use tonic::Status;
@@ -25,20 +26,44 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The name in every controller's certificate, regardless of its address.
 const SERVER_NAME: &str = "maille-controller";
 
+/// Streams share the connection, so those whose readers have stopped must not use up its window.
+/// Their own windows bound the memory.
+const CONNECTION_WINDOW: u32 = 1 << 30;
+
+/// An HTTP/2 connection. Clones share it.
+#[derive(Clone, Debug)]
+pub(super) struct ControllerConnection {
+    pub(super) channel: Channel,
+    socket: Weak<()>,
+}
+
+impl ControllerConnection {
+    /// Returns `false` once the socket has closed. The channel would then connect again by itself,
+    /// and its error would not show that the request was never sent.
+    pub(super) fn is_open(&self) -> bool {
+        self.socket.strong_count() > 0
+    }
+}
+
 /// Connects, including the TLS handshake.
-pub(super) fn channel(endpoint: &Endpoint) -> BoxFuture<'_, Result<Channel, Status>> {
+pub(super) fn dial(endpoint: Endpoint) -> BoxFuture<'static, Result<ControllerConnection, Status>> {
     // Boxed, so that the future is compiled in this crate and not in each caller's.
     Box::pin(async move {
         // The URI only sets `:authority`. The connector chooses the destination.
         let uri = Uri::from_static("http://maille-controller");
+        let token = Arc::new(());
+        let socket = Arc::downgrade(&token);
         let connector = Connector {
             endpoint: endpoint.clone(),
+            token: Some(token),
         };
-        Channel::builder(uri)
+        let channel = Channel::builder(uri)
             .connect_timeout(CONNECT_TIMEOUT)
+            .initial_connection_window_size(CONNECTION_WINDOW)
             .connect_with_connector(connector)
             .await
-            .map_err(|error| connect_error(endpoint, &error))
+            .map_err(|error| connect_error(&endpoint, &error))?;
+        Ok(ControllerConnection { channel, socket })
     })
 }
 
@@ -66,12 +91,14 @@ fn connect_error(endpoint: &Endpoint, error: &(dyn std::error::Error + 'static))
 
 struct Connector {
     endpoint: Endpoint,
+    /// Moves to the first socket.
+    token: Option<Arc<()>>,
 }
 
 impl tower_service::Service<Uri> for Connector {
-    type Response = TokioIo<Box<dyn Duplex>>;
+    type Response = TokioIo<TrackedSocket>;
     type Error = std::io::Error;
-    type Future = Pin<Box<dyn Future<Output = std::io::Result<TokioIo<Box<dyn Duplex>>>> + Send>>;
+    type Future = BoxFuture<'static, std::io::Result<Self::Response>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<std::io::Result<()>> {
         Poll::Ready(Ok(()))
@@ -79,7 +106,53 @@ impl tower_service::Service<Uri> for Connector {
 
     fn call(&mut self, _: Uri) -> Self::Future {
         let endpoint = self.endpoint.clone();
-        Box::pin(async move { open(&endpoint).await.map(TokioIo::new) })
+        let token = self.token.take();
+        Box::pin(async move {
+            Ok(TokioIo::new(TrackedSocket {
+                stream: open(&endpoint).await?,
+                _token: token,
+            }))
+        })
+    }
+}
+
+/// A stream with the token by which [`ControllerConnection::is_open`] sees it close.
+struct TrackedSocket {
+    stream: Box<dyn Duplex>,
+    _token: Option<Arc<()>>,
+}
+
+impl AsyncRead for TrackedSocket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<std::io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for TrackedSocket {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<std::io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_flush(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<std::io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<std::io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
 

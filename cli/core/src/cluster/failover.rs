@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 use xds_api::generated::maille::v1 as api;
 
-use super::{Client, Cluster, Endpoint, is_retriable, with_deadline};
+use super::{Client, Cluster, Endpoint, is_retriable};
 
 /// The head start of one controller over the next, as in Happy Eyeballs (RFC 8305). A healthy
 /// controller usually responds within it, so that no other is contacted.
@@ -52,10 +52,13 @@ impl Cluster {
         };
         tokio::select! {
             biased;
-            response = with_deadline(deadline, endpoint, request(client.clone())) => {
+            response = endpoint.exchange(deadline, request(client.clone())) => {
                 Attempt::Finished(response)
             }
-            other = self.watch(index, client, head_start, deadline) => Attempt::Abandoned(other),
+            other = self.watch(index, client, head_start, deadline) => {
+                endpoint.disconnect();
+                Attempt::Abandoned(other)
+            }
         }
     }
 
@@ -99,11 +102,13 @@ impl Cluster {
         for (rank, index) in (0u32..).zip(candidates) {
             probes.push(async move {
                 sleep(HEAD_START * rank).await;
+                let endpoint = &self.endpoints[index];
                 loop {
-                    if let Ok(client) = self.endpoints[index].connect(deadline).await
-                        && has_quorum(client).await
-                    {
-                        return index;
+                    if let Ok(client) = endpoint.connect(deadline).await {
+                        if has_quorum(client).await {
+                            return index;
+                        }
+                        endpoint.disconnect();
                     }
                     sleep(HEAD_START).await;
                 }

@@ -93,7 +93,19 @@ pub async fn workloads(
 ) -> Outcome<WorkloadsResponse> {
     let request = WorkloadsRequest {
         selector: Some(selector.clone()),
+        ..WorkloadsRequest::default()
     };
+    request_workloads(cluster, request).await
+}
+
+/// Lists the workloads that a request selects.
+///
+/// # Errors
+/// No controller responded, or the user may not list them.
+pub async fn request_workloads(
+    cluster: &Cluster,
+    request: WorkloadsRequest,
+) -> Outcome<WorkloadsResponse> {
     let call = async |mut client: Client| client.workloads(request.clone()).await;
     cluster.request("cannot list the workloads", call).await
 }

@@ -21,7 +21,7 @@ pub(crate) async fn control_plane(location: &Location, source: &Source) -> Outco
     let fetch = async |client: Client| {
         let [mut a, mut b, mut c] = [client.clone(), client.clone(), client];
         let (proxies, authority, health) = join!(
-            a.proxies(api::ProxiesRequest {}),
+            a.proxies(api::ProxiesRequest::default()),
             b.authority(api::AuthorityRequest {}),
             c.health(api::HealthRequest::default()),
         );

@@ -166,9 +166,8 @@ async fn stored_names(cluster: &Cluster) -> Outcome<BTreeSet<String>> {
     let request = api::GetRequest {
         kind: "Workload".into(),
         namespace: NAMESPACE.into(),
-        all_namespaces: false,
-        name: String::new(),
         consistency: api::Consistency::Consistent.into(),
+        ..Default::default()
     };
     let call = async |mut client: Client| client.get(request.clone()).await;
     let context = "cannot read back the test writes";

@@ -1,18 +1,17 @@
 //! Reads from the translated policies which clients a workload expects, and whether they need an
 //! identity. The translation preserves both, so the answers hold for Linkerd too.
 
-use std::collections::BTreeMap;
-
 use cli_core::util::json::ValueExt;
 use serde_json::Value;
 use xds_api::network_policy::selects;
 
 use crate::output::Migration;
+use crate::security::PodSelectorIndex;
 use crate::workload::SourceWorkload;
 
 pub(super) struct AccessRules<'a> {
-    /// The specs of the AuthorizationPolicies, by namespace.
-    specs: BTreeMap<&'a str, Vec<&'a Value>>,
+    /// The specs of the AuthorizationPolicies.
+    specs: PodSelectorIndex<&'a Value>,
     cluster_networks: &'a [String],
 }
 
@@ -26,13 +25,10 @@ pub(super) struct NamedClient<'a> {
 
 impl<'a> AccessRules<'a> {
     pub(super) fn new(migration: &'a Migration, cluster_networks: &'a [String]) -> Self {
-        let mut specs: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut specs = PodSelectorIndex::new();
         for ((namespace, kind, _), object) in &migration.objects {
             if kind == "AuthorizationPolicy" {
-                specs
-                    .entry(namespace.as_str())
-                    .or_default()
-                    .push(&object["spec"]);
+                specs.insert(namespace, &object["spec"]["selector"], &object["spec"]);
             }
         }
         Self {
@@ -44,9 +40,8 @@ impl<'a> AccessRules<'a> {
     fn selecting(&self, server: &SourceWorkload<'_>) -> Vec<&'a Value> {
         let specs = self
             .specs
-            .get(server.object.namespace())
+            .candidates(server.object.namespace(), server.labels())
             .into_iter()
-            .flatten()
             .copied();
         specs
             .filter(|it| selects(&it["selector"], server.labels()))

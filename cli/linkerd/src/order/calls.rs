@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::AccessRules;
 use crate::input::LinkerdInput;
-use crate::workload::{Membership, SourceWorkload, port_number};
+use crate::workload::{Membership, SourceWorkload, WorkloadIndex, port_number};
 
 /// An entry of `linkerd viz edges -o json`.
 #[derive(Debug, Deserialize)]
@@ -62,8 +62,9 @@ pub(super) struct CallFacts {
     pub(super) needs_identity: bool,
 }
 
-/// By client and server.
-pub(super) type Calls = BTreeMap<(CallParty, CallParty), CallFacts>;
+/// A client and its server.
+pub(super) type CallKey = (CallParty, CallParty);
+pub(super) type Calls = BTreeMap<CallKey, CallFacts>;
 
 pub(super) fn find(
     input: &LinkerdInput,
@@ -71,14 +72,21 @@ pub(super) fn find(
     rules: &AccessRules<'_>,
     edges: &[ObservedEdge],
 ) -> Calls {
-    let mut by_namespace: BTreeMap<String, Vec<_>> = BTreeMap::new();
-    for it in workloads {
-        by_namespace
-            .entry(it.object.namespace().to_owned())
-            .or_default()
-            .push(it);
+    let by_label = WorkloadIndex::new(workloads);
+    let mut by_account = BTreeMap::<(&str, &str), Vec<&SourceWorkload<'_>>>::new();
+    let mut by_name = BTreeMap::new();
+    for workload in workloads {
+        let namespace = workload.object.namespace();
+        for account in [workload.service_account(), "*"] {
+            by_account
+                .entry((namespace, account))
+                .or_default()
+                .push(workload);
+        }
+        by_name
+            .entry((namespace, workload.object.name()))
+            .or_insert(workload);
     }
-    let within = |namespace: &str| by_namespace.get(namespace).into_iter().flatten().copied();
     let mut calls = Calls::new();
     let mut add = |client: Option<CallParty>,
                    server: Option<CallParty>,
@@ -97,8 +105,8 @@ pub(super) fn find(
     };
     for server in workloads {
         for named in rules.clients_of(server) {
-            let clients = within(named.namespace)
-                .filter(|it| [it.service_account(), "*"].contains(&named.account));
+            let clients = by_account.get(&(named.namespace, named.account));
+            let clients = clients.into_iter().flatten().copied();
             let mut clients = Vec::from_iter(clients.map(CallParty::of));
             if clients.is_empty() && !input.is_complete {
                 clients.push(Some(CallParty::named(named.namespace, named.account)));
@@ -114,7 +122,7 @@ pub(super) fn find(
             let Some(service) = input.service(namespace, name) else {
                 continue;
             };
-            for server in within(namespace).filter(|it| it.is_behind(service)) {
+            for server in by_label.behind(service) {
                 let ports = service.spec()["ports"].items();
                 let mut ports =
                     ports.filter(|it| port.is_none() || port == port_number(&it["port"]));
@@ -128,11 +136,10 @@ pub(super) fn find(
             }
         }
     }
-    let find =
-        |namespace: &str, name: &str| match within(namespace).find(|it| it.object.name() == name) {
-            Some(workload) => (CallParty::of(workload), Some(workload)),
-            None => (Some(CallParty::named(namespace, name)), None),
-        };
+    let find = |namespace: &str, name: &str| match by_name.get(&(namespace, name)).copied() {
+        Some(workload) => (CallParty::of(workload), Some(workload)),
+        None => (Some(CallParty::named(namespace, name)), None),
+    };
     for edge in edges {
         let (server, workload) = find(&edge.dst_namespace, &edge.dst);
         // The policies of an unknown workload may deny the call.

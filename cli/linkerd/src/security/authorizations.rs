@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use cli_core::util::candidate_index::CandidateIndex;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -13,6 +14,7 @@ use super::context::PolicyContext;
 use super::schema::{SourceNetwork, SourceRef, parse_spec};
 use super::selector::SourceSelector;
 use crate::source::{GATEWAY_GROUP, POLICY_GROUP, SourceId, SourceObject};
+use crate::workload::label_pairs;
 
 const MESH_TLS: &str = "MeshTLSAuthentication";
 const NETWORK: &str = "NetworkAuthentication";
@@ -108,13 +110,18 @@ pub(super) fn read<'a>(context: &mut PolicyContext<'a>) -> Grants<'a> {
             ),
         }
     }
+    let mut servers = CandidateIndex::default();
+    for server in input.of_kind(POLICY_GROUP, "Server") {
+        let labels = label_pairs(&server.manifest["metadata"]["labels"]);
+        servers.insert(server.namespace(), labels, server);
+    }
     for object in input.objects().filter(|it| it.id.group == POLICY_GROUP) {
         let grant = match object.id.kind.as_str() {
             "AuthorizationPolicy" | "ServerAuthorization" if context.skip_if_temporary(object) => {
                 continue;
             }
             "AuthorizationPolicy" => read_policy(context, object, &authentications),
-            "ServerAuthorization" => read_server_authorization(context, object),
+            "ServerAuthorization" => read_server_authorization(context, object, &servers),
             _ => continue,
         };
         context.migration.list(&object.id);
@@ -141,7 +148,9 @@ pub(super) fn read<'a>(context: &mut PolicyContext<'a>) -> Grants<'a> {
 }
 
 fn refuse(context: &mut PolicyContext<'_>, object: &SourceObject, error: &str) {
-    if servers_beside(context, object).is_empty() {
+    let input = context.input;
+    let mut servers = input.in_namespace(POLICY_GROUP, "Server", object.namespace());
+    if servers.next().is_none() {
         deny_namespace(context, object, error);
     } else {
         context
@@ -162,13 +171,6 @@ pub(super) fn deny_namespace(context: &mut PolicyContext<'_>, object: &SourceObj
     let message = format!("its Server is unknown, so the whole namespace is denied: {error}");
     context.migration.refuse(&object.id, "spec", message);
     context.deny_all(&object.id, "linkerd-refused", &json!({}));
-}
-
-fn servers_beside<'a>(context: &PolicyContext<'a>, object: &SourceObject) -> Vec<&'a SourceObject> {
-    let servers = context.input.of_kind(POLICY_GROUP, "Server");
-    servers
-        .filter(|it| it.namespace() == object.namespace())
-        .collect()
 }
 
 fn read_authentication(
@@ -203,7 +205,8 @@ fn read_policy<'a>(
     let (target, required) = (&spec.target_ref, &spec.required_authentication_refs);
     // A policy for a namespace does not reach the ports that have no Server.
     let targets = if target.is("", "Namespace") && target.name == object.namespace() {
-        servers_beside(context, object)
+        let input = context.input;
+        Vec::from_iter(input.in_namespace(POLICY_GROUP, "Server", object.namespace()))
     } else if let Some((group, kind)) = TARGET_KINDS.iter().find(|it| target.is(it.0, it.1))
         && target.namespace_or(object) == object.namespace()
     {
@@ -251,16 +254,22 @@ fn read_policy<'a>(
 fn read_server_authorization<'a>(
     context: &mut PolicyContext<'a>,
     object: &SourceObject,
+    servers: &CandidateIndex<&'a SourceObject>,
 ) -> Result<Grant<'a>, String> {
     let ServerAuthorizationSpec { server, client } = parse_spec(object)?;
-    let mut targets = servers_beside(context, object);
-    match server {
-        ServerSelection::Name(name) => targets.retain(|it| it.name() == name),
+    let namespace = object.namespace();
+    let targets = match server {
+        ServerSelection::Name(name) => {
+            Vec::from_iter(context.input.get(POLICY_GROUP, "Server", namespace, &name))
+        }
         ServerSelection::Selector(selector) => {
             selector.validate()?;
-            targets.retain(|it| selector.matches(&it.manifest["metadata"]["labels"]));
+            let candidates = servers.selected_by(namespace, selector.required_labels());
+            let is_selected =
+                |server: &&SourceObject| selector.matches(&server.manifest["metadata"]["labels"]);
+            Vec::from_iter(candidates.into_iter().copied().filter(is_selected))
         }
-    }
+    };
     let tls = &client.mesh_tls;
     let identities = if client.unauthenticated {
         clients::anyone()

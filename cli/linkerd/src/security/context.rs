@@ -1,22 +1,29 @@
 //! The state that the translations of all security kinds share, and their output.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use cli_core::util::json::ValueExt;
 use controller_model::Kind;
 use ipnet::IpNet;
 use serde_json::{Value, json};
 use xds_api::other_meshes::linkerd::{DEFAULT_INBOUND_POLICY, INJECT, REQUIRE_IDENTITY_PORTS};
 
+use super::diversions;
 use super::schema::SourceCidr;
+use super::selector::SourceSelector;
 use crate::input::{LinkerdInput, has_component_label};
 use crate::output::{Migration, TRANSLATION_HASH, manifest, object_name, stable_hash};
 use crate::source::{MAILLE_GROUP, POLICY_GROUP, SourceId, SourceObject};
-use crate::workload::{Membership, SourceWorkload};
+use crate::workload::{Membership, SourceWorkload, WorkloadIndex};
 
 pub(super) struct PolicyContext<'a> {
     pub(super) input: &'a LinkerdInput,
-    pub(super) workloads: &'a [SourceWorkload<'a>],
+    /// In the order of their objects.
+    workloads: &'a [SourceWorkload<'a>],
+    by_label: WorkloadIndex<'a>,
+    /// The namespaces in which a route may extend a policy to another backend.
+    with_routed_backends: BTreeSet<String>,
+    /// The name of each emitted RateLimitPolicy, by its namespace and its scope as JSON.
+    pub(super) rate_limits: BTreeMap<(String, String), String>,
     pub(super) migration: &'a mut Migration,
     audit: bool,
     /// The input's MeshSettings.
@@ -41,6 +48,9 @@ impl<'a> PolicyContext<'a> {
         Self {
             input,
             workloads,
+            by_label: WorkloadIndex::new(workloads),
+            with_routed_backends: diversions::namespaces(input, migration),
+            rate_limits: BTreeMap::new(),
             migration,
             audit,
             existing,
@@ -49,11 +59,24 @@ impl<'a> PolicyContext<'a> {
         }
     }
 
-    pub(super) fn workloads_in(&self, namespace: &str) -> Vec<&'a SourceWorkload<'a>> {
-        self.workloads
-            .iter()
-            .filter(|it| it.object.namespace() == namespace)
-            .collect()
+    pub(super) fn workloads_in(&self, namespace: &str) -> &'a [SourceWorkload<'a>] {
+        let all = self.workloads;
+        let start = all.partition_point(|it| it.object.namespace() < namespace);
+        let end = all.partition_point(|it| it.object.namespace() <= namespace);
+        &all[start..end]
+    }
+
+    /// Returns the workloads of a namespace that a selector matches.
+    pub(super) fn selected_workloads(
+        &self,
+        namespace: &str,
+        selector: &SourceSelector,
+    ) -> Vec<&'a SourceWorkload<'a>> {
+        let mut found = self
+            .by_label
+            .candidates(namespace, selector.required_labels());
+        found.retain(|workload| selector.matches(workload.labels()));
+        found
     }
 
     /// Returns the namespaces that may have meshed pods.
@@ -105,60 +128,6 @@ impl<'a> PolicyContext<'a> {
         is_part
     }
 
-    /// Returns whether a route of a namespace may extend a policy to another backend.
-    fn has_routed_backends(&self, namespace: &str) -> bool {
-        let kept = self
-            .input
-            .objects()
-            .filter(|it| it.namespace() == namespace)
-            .map(SourceObject::spec);
-        let generated = self
-            .migration
-            .objects
-            .iter()
-            .filter(|it| it.0.0 == namespace);
-        let mut routes = kept.chain(generated.map(|it| &it.1["spec"]));
-        routes.any(|route| {
-            route["parentRefs"].items().any(|parent| {
-                let mut rules = route["rules"].items();
-                rules.any(|rule| self.diverts(namespace, parent, rule))
-            })
-        })
-    }
-
-    /// Returns whether a rule may send the traffic of one Service port to another.
-    fn diverts(&self, namespace: &str, parent: &Value, rule: &Value) -> bool {
-        // Linkerd's routes of a Server only authorize requests.
-        if parent["kind"] == "Server" {
-            return false;
-        }
-        let mut filters = rule["filters"].items();
-        if filters.any(|filter| filter["type"] == "RequestMirror") {
-            return true;
-        }
-        let mut backends = rule["backendRefs"].items();
-        if parent["kind"] != "Service" {
-            // A gateway's canary has a weight, or a rule with a condition.
-            let is_conditional =
-                |it: &Value| !it["headers"].is_null() || !it["queryParams"].is_null();
-            return backends.count() > 1 || rule["matches"].items().any(is_conditional);
-        }
-        // A route without a port takes the traffic of all ports of its parent.
-        let has_several_ports = self.input.of_kind("", "Service").any(|service| {
-            service.namespace() == namespace
-                && parent["name"] == service.name()
-                && service.spec()["ports"].items().count() > 1
-        });
-        backends.any(|backend| {
-            let has_other_port = if parent["port"].is_null() {
-                has_several_ports
-            } else {
-                parent["port"] != backend["port"]
-            };
-            parent["name"] != backend["name"] || has_other_port
-        })
-    }
-
     /// Reports a reference to an object that the input lacks.
     pub(super) fn report_missing(&mut self, source: &SourceId, subject: &str, missing: &str) {
         let message = if self.input.is_complete {
@@ -180,7 +149,7 @@ impl<'a> PolicyContext<'a> {
     ) -> bool {
         let hash = format!("fnv-{}", stable_hash(&spec.to_string()));
         // In Linkerd, a canary has only the policies that select its own pods.
-        if self.has_routed_backends(namespace) {
+        if self.with_routed_backends.contains(namespace) {
             spec["routedBackends"] = json!("Exempt");
         }
         if self.audit {

@@ -16,7 +16,7 @@ use super::context::PolicyContext;
 use super::selector::{LabelTest, SourceSelector, TestOperator, is_injected_label};
 use crate::output::GENERATED_LABEL;
 use crate::source::SourceId;
-use crate::workload::{Membership, SourceWorkload, port_range};
+use crate::workload::{Membership, SourceWorkload, label_pairs, port_range};
 
 const KEYS: [&str; 2] = [DEFAULT_INBOUND_POLICY, REQUIRE_IDENTITY_PORTS];
 /// The limit on ports that require an identity. A sidecar gets a list of rules for each.
@@ -175,7 +175,7 @@ fn translate_workloads<'a>(
 ) {
     let workloads = context.workloads_in(namespace);
     let default_of = |it: &SourceWorkload<'a>| inherited.overridden(|key| it.own_annotation(key));
-    for workload in &workloads {
+    for workload in workloads {
         let (id, default) = (&workload.object.id, default_of(workload));
         if KEYS
             .iter()
@@ -207,8 +207,9 @@ fn translate_workloads<'a>(
                 None,
             ));
         }
-        for other in workloads.iter().filter(|it| default_of(it) != default) {
-            if selector.matches(other.labels()) {
+        for other in context.selected_workloads(namespace, &selector) {
+            // The conditions that were added may exclude it already.
+            if default_of(other) != default && selector.matches(other.labels()) {
                 let test = distinguish(workload, other);
                 is_distinct &= test.is_some();
                 selector.match_expressions.extend(test);
@@ -229,7 +230,12 @@ fn translate_workloads<'a>(
         }
         spec["selector"] = json!(selector);
         let mut name = format!("linkerd-default-{}-{}", id.kind.to_lowercase(), id.name);
-        if workloads.iter().filter(|it| it.object.id == *id).count() > 1 {
+        // The pod templates of one object are adjacent.
+        let first = workloads.partition_point(|it| it.object.id < *id);
+        if workloads
+            .get(first + 1)
+            .is_some_and(|it| it.object.id == *id)
+        {
             name += &workload.pointer;
         }
         if !context.emit_authorization(id, &name, spec) {
@@ -239,10 +245,8 @@ fn translate_workloads<'a>(
 }
 
 fn stable_labels<'a>(workload: &SourceWorkload<'a>) -> Vec<(&'a str, &'a str)> {
-    let labels = workload.labels().as_object().into_iter().flatten();
-    let labels = labels.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)));
     let is_volatile = |key: &str| VOLATILE_LABELS.iter().any(|it| key.ends_with(it));
-    labels
+    label_pairs(workload.labels())
         .filter(|(key, _)| !is_injected_label(key) && !is_volatile(key))
         .collect()
 }

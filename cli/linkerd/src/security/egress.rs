@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::context::PolicyContext;
-use super::egress_routes::EgressRoute;
+use super::egress_routes::{EgressRoute, FirstRoutes, RivalRoutes};
 use super::matches::parents_of_kind;
 use super::schema::{ALL_NETWORKS, SourceNetwork, parse_spec};
 use crate::source::{POLICY_GROUP, SourceObject};
@@ -60,12 +60,10 @@ pub(super) fn translate(context: &mut PolicyContext<'_>) {
         let Some(networks) = scopes.get(namespace).or(scopes.get(global)) else {
             continue;
         };
-        let visible = routes.iter().filter(|it| {
-            [namespace, it.network.namespace()].contains(&it.object.namespace())
-                && networks
-                    .iter()
-                    .any(|network| network.object.id == it.network.id)
-        });
+        let owner = networks[0].object.namespace();
+        let sources = BTreeSet::from([namespace, owner]).into_iter();
+        let written = sources.flat_map(|source| routes_in(&routes, source));
+        let visible = written.filter(|route| route.network.namespace() == owner);
         if translate_namespace(context, namespace, networks, &Vec::from_iter(visible)) {
             denying.insert(namespace);
         }
@@ -156,14 +154,22 @@ fn read_routes<'a>(context: &mut PolicyContext<'a>) -> Vec<EgressRoute<'a>> {
     routes
 }
 
+/// Returns those of a namespace among some routes, which are in the order of their objects.
+fn routes_in<'r, 'a>(routes: &'r [EgressRoute<'a>], namespace: &str) -> &'r [EgressRoute<'a>] {
+    let start = routes.partition_point(|route| route.object.namespace() < namespace);
+    let end = routes.partition_point(|route| route.object.namespace() <= namespace);
+    &routes[start..end]
+}
+
 /// Returns the routes that Linkerd uses, and reports the others.
 fn without_ignored<'a>(
     context: &mut PolicyContext<'_>,
     routes: &[EgressRoute<'a>],
 ) -> Vec<EgressRoute<'a>> {
+    let first_routes = FirstRoutes::new(routes);
     let mut used = Vec::new();
     for route in routes {
-        if let Some(reason) = route.reason_to_ignore(routes) {
+        if let Some(reason) = route.reason_to_ignore(&first_routes) {
             let message = format!("Linkerd ignores it, so it is not translated: {reason}");
             context.migration.differ(&route.object.id, "spec", message);
         } else {
@@ -181,12 +187,13 @@ fn translate_namespace<'a>(
     routes: &[&EgressRoute<'a>],
 ) -> bool {
     let denying = Vec::from_iter(networks.iter().filter(|it| it.denies));
+    let rivals = RivalRoutes::new(routes);
     let mut causes = Vec::from_iter(denying.iter().map(|it| &it.object.id));
     for route in routes {
         let id = &route.object.id;
         let result = if denying.iter().any(|it| it.object.id == route.network.id) {
             route
-                .check_rivals(routes)
+                .check_rivals(&rivals)
                 .and_then(|()| allow_route(context, namespace, route, &denying))
         } else {
             let message = "its network allows all traffic, so it is not translated; for its \

@@ -1,6 +1,8 @@
 //! The routes of an EgressNetwork that denies. They become ExternalServices, with routes that limit
 //! their requests.
 
+use std::collections::BTreeMap;
+
 use cli_core::util::json::ValueExt;
 use controller_model::Kind;
 use controller_model::manifest::value::read_generated;
@@ -9,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::matches::{RankedMatch, read_matches};
 use crate::output::{manifest, object_name};
-use crate::source::{MAILLE_GROUP, POLICY_GROUP, SourceObject};
+use crate::source::{MAILLE_GROUP, POLICY_GROUP, SourceId, SourceObject};
 use crate::workload::port_number;
 
 /// Linkerd uses only the routes of the first of these kinds that a port has.
@@ -27,6 +29,44 @@ pub(super) struct EgressRoute<'a> {
     pub(super) parent: &'a Value,
 }
 
+/// An EgressNetwork and one of its ports.
+type NetworkPort<'a> = (&'a SourceId, Option<u16>);
+
+/// The first route of each kind that has a valid parent, for each port.
+pub(super) struct FirstRoutes<'a>(BTreeMap<NetworkPort<'a>, Vec<EgressRoute<'a>>>);
+
+impl<'a> FirstRoutes<'a> {
+    /// Kinds conflict across namespaces, so `routes` must be those of the whole input.
+    pub(super) fn new(routes: &[EgressRoute<'a>]) -> Self {
+        let mut by_port = BTreeMap::<_, Vec<EgressRoute<'a>>>::new();
+        for route in routes.iter().filter(|route| route.has_valid_parent()) {
+            let first = by_port.entry(route.network_port()).or_default();
+            if first.iter().all(|other| other.rank() != route.rank()) {
+                first.push(*route);
+            }
+        }
+        Self(by_port)
+    }
+}
+
+/// The routes that may take precedence over others, for each port: the first of each kind, and
+/// those that do not pass their traffic through.
+pub(super) struct RivalRoutes<'a>(BTreeMap<NetworkPort<'a>, Vec<EgressRoute<'a>>>);
+
+impl<'a> RivalRoutes<'a> {
+    pub(super) fn new(routes: &[&EgressRoute<'a>]) -> Self {
+        let mut by_port = BTreeMap::<_, Vec<EgressRoute<'a>>>::new();
+        for route in routes {
+            let rivals = by_port.entry(route.network_port()).or_default();
+            let is_first = rivals.iter().all(|other| other.rank() != route.rank());
+            if is_first || route.check_passthrough().is_err() {
+                rivals.push(**route);
+            }
+        }
+        Self(by_port)
+    }
+}
+
 impl<'a> EgressRoute<'a> {
     fn port(&self) -> Option<u16> {
         port_number(&self.parent["port"])
@@ -41,18 +81,16 @@ impl<'a> EgressRoute<'a> {
         self.port().is_some() && group.unwrap_or(&self.object.id.group) == POLICY_GROUP
     }
 
-    fn shares_port(&self, other: &Self) -> bool {
-        self.network.id == other.network.id && self.port() == other.port()
+    fn network_port(&self) -> NetworkPort<'a> {
+        (&self.network.id, self.port())
     }
 
-    /// Returns why Linkerd ignores this well-formed route. Kinds conflict across namespaces, so
-    /// `routes` must be those of the whole input.
-    pub(super) fn reason_to_ignore(&self, routes: &[Self]) -> Option<String> {
+    /// Returns why Linkerd ignores this well-formed route.
+    pub(super) fn reason_to_ignore(&self, routes: &FirstRoutes<'a>) -> Option<String> {
         read_matches(self.object).ok()?;
         let rank = self.rank()?;
-        let winner = routes.iter().find(|it| {
-            it.has_valid_parent() && it.shares_port(self) && it.rank().is_some_and(|it| it < rank)
-        });
+        let mut others = routes.0.get(&self.network_port()).into_iter().flatten();
+        let winner = others.find(|other| other.rank().is_some_and(|theirs| theirs < rank));
         if let Some(winner) = winner {
             Some(format!("{} takes precedence", winner.object.id))
         } else if matches!(self.object.id.kind.as_str(), "TLSRoute" | "TCPRoute")
@@ -112,14 +150,14 @@ impl<'a> EgressRoute<'a> {
     }
 
     /// Fails if Linkerd may give some of this route's traffic to one that does not pass it through.
-    pub(super) fn check_rivals(&self, routes: &[&Self]) -> Result<(), String> {
+    pub(super) fn check_rivals(&self, rivals: &RivalRoutes<'a>) -> Result<(), String> {
         let own = self.check_passthrough()?;
         let takes = |theirs: &[RankedMatch<'_>]| {
             theirs
                 .iter()
                 .any(|rival| own.iter().any(|it| rival.may_take(&it.calls, it)))
         };
-        for other in routes.iter().filter(|it| it.shares_port(self)) {
+        for other in rivals.0.get(&self.network_port()).into_iter().flatten() {
             let diverts = || {
                 other.check_passthrough().is_err()
                     && read_matches(other.object).ok().is_none_or(|it| takes(&it))

@@ -1,5 +1,6 @@
 //! HTTPLocalRateLimitPolicy.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use cli_core::util::json::ValueExt;
@@ -10,7 +11,8 @@ use serde_json::{Value, json};
 use super::authorizations::deny_namespace;
 use super::context::PolicyContext;
 use super::schema::{SourceRef, parse_spec};
-use crate::source::{POLICY_GROUP, SourceObject};
+use crate::output::object_name;
+use crate::source::{POLICY_GROUP, SourceId, SourceObject};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -36,16 +38,17 @@ struct RateOverride {
     client_refs: Vec<SourceRef>,
 }
 
-/// Returns each policy whose Server is in the input, after that Server.
+/// Returns the policies of each Server.
 pub(super) fn read<'a>(
     context: &mut PolicyContext<'a>,
-) -> Vec<(&'a SourceObject, &'a SourceObject)> {
-    let (input, mut found) = (context.input, Vec::new());
+) -> BTreeMap<&'a SourceId, Vec<&'a SourceObject>> {
+    let input = context.input;
+    let mut found = BTreeMap::<_, Vec<_>>::new();
     for policy in input.of_kind(POLICY_GROUP, "HTTPLocalRateLimitPolicy") {
         context.migration.list(&policy.id);
         let name = policy.spec()["targetRef"]["name"].text();
         if let Some(server) = input.get(POLICY_GROUP, "Server", policy.namespace(), name) {
-            found.push((server, policy));
+            found.entry(&server.id).or_default().push(policy);
         } else if let Err(error) = parse_spec::<LocalRateLimitSpec>(policy) {
             deny_namespace(context, policy, &error);
         } else {
@@ -109,21 +112,15 @@ fn emit(
         context.migration.differ(&policy.id, "overrides", message);
     }
     // Maille rejects a second policy with the same target, so the two become one.
-    let twin = context
-        .migration
-        .objects
-        .iter()
-        .find(|((namespace, kind, _), other)| {
-            namespace == policy.namespace()
-                && kind == Kind::RateLimitPolicy.name()
-                && ["selector", "ports"]
-                    .iter()
-                    .all(|it| other["spec"][it] == spec[it])
-        });
-    let key = twin.map(|(key, _)| key.clone());
-    let twin = key
-        .and_then(|it| context.migration.objects.remove(&it))
-        .unwrap_or_default();
+    let scope = (policy.namespace().to_owned(), spec.to_string());
+    let twin = context.rate_limits.remove(&scope).and_then(|name| {
+        let kind = Kind::RateLimitPolicy.name().to_owned();
+        context
+            .migration
+            .objects
+            .remove(&(scope.0.clone(), kind, name))
+    });
+    let twin = twin.unwrap_or_default();
     if !twin.is_null() {
         let message = "Linkerd enforces a port's oldest limit, but Maille the lowest";
         context.migration.differ(&policy.id, "targetRef", message);
@@ -138,13 +135,19 @@ fn emit(
     if let Some(requests) = identity {
         spec["perKey"] = json!([{"key": "Identity", "requests": requests}]);
     }
+    if total.or(identity).is_none() {
+        return Ok(true);
+    }
     let name = format!("linkerd-{}", policy.name());
-    Ok(total.or(identity).is_none()
-        || context.emit_policy(
-            &policy.id,
-            Kind::RateLimitPolicy,
-            policy.namespace(),
-            &name,
-            spec,
-        ))
+    let is_valid = context.emit_policy(
+        &policy.id,
+        Kind::RateLimitPolicy,
+        policy.namespace(),
+        &name,
+        spec,
+    );
+    if is_valid {
+        context.rate_limits.insert(scope, object_name(&name));
+    }
+    Ok(is_valid)
 }

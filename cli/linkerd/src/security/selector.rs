@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use cli_core::util::candidate_index::CandidateIndex;
 use controller_model::kinds::StringFormat;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+
+use crate::workload::label_pairs;
 
 /// The labels that Linkerd's injector adds to every pod. A pod loses them when it moves.
 const NAMESPACE_LABEL: &str = "linkerd.io/workload-ns";
@@ -66,6 +69,20 @@ impl SourceSelector {
         labels.chain(self.match_expressions.iter().cloned())
     }
 
+    /// Returns the labels that a match needs, in the form of a [`CandidateIndex`].
+    pub(super) fn required_labels(&self) -> Vec<(&str, &str)> {
+        let mut labels = Vec::new();
+        for (key, value) in &self.match_labels {
+            labels.push((key.as_str(), value.as_str()));
+        }
+        for test in &self.match_expressions {
+            if test.operator == TestOperator::In {
+                labels.extend(test.values.iter().map(|value| (&*test.key, &**value)));
+            }
+        }
+        labels
+    }
+
     pub(super) fn validate(&self) -> Result<(), String> {
         self.tests().try_for_each(|test| {
             if matches!(test.operator, TestOperator::In | TestOperator::NotIn)
@@ -120,6 +137,29 @@ impl SourceSelector {
         } else {
             json!({"selector": self})
         }
+    }
+}
+
+/// Objects by their pod selector. Lookups keep their order.
+#[derive(Debug)]
+pub(crate) struct PodSelectorIndex<T>(CandidateIndex<T>);
+
+impl<T> PodSelectorIndex<T> {
+    pub(crate) fn new() -> Self {
+        Self(CandidateIndex::default())
+    }
+
+    pub(crate) fn insert(&mut self, namespace: &str, selector: &Value, item: T) {
+        let parsed = SourceSelector::deserialize(selector).unwrap_or_default();
+        let mut labels = parsed.required_labels();
+        // A pod template lacks the labels that Linkerd adds.
+        labels.retain(|(key, _)| !is_injected_label(key));
+        self.0.insert(namespace, labels, item);
+    }
+
+    /// Returns at least the objects of a namespace whose selector matches a pod's labels.
+    pub(crate) fn candidates(&self, namespace: &str, labels: &Value) -> Vec<&T> {
+        self.0.selecting(namespace, label_pairs(labels))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use cli_core::util::candidate_index::CandidateIndex;
 use cli_core::util::json::ValueExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -16,7 +17,7 @@ use super::{clients, rate_limits};
 use crate::input::{ADMIN_PORT, admin_port};
 use crate::output::object_name;
 use crate::source::{POLICY_GROUP, SourceObject};
-use crate::workload::{SourceWorkload, port_number, tcp_ports};
+use crate::workload::{SourceWorkload, WorkloadIndex, port_number, tcp_ports};
 
 /// The names of the ports of Linkerd's proxy.
 const PROXY_PORTS: [&str; 2] = ["linkerd-admin", "linkerd-proxy"];
@@ -91,7 +92,8 @@ pub fn server_policy_name(server: &str) -> String {
 
 pub(super) fn translate(context: &mut PolicyContext<'_>) {
     let (input, grants) = (context.input, authorizations::read(context));
-    let (mut routes, limits) = (routes::read(context), rate_limits::read(context));
+    let mut routes = routes::read(context);
+    let mut limits = rate_limits::read(context);
     let mut servers = Vec::new();
     for object in input.of_kind(POLICY_GROUP, "Server") {
         if context.skip_if_temporary(object) || context.skip_if_part_of_linkerd(object) {
@@ -105,12 +107,7 @@ pub(super) fn translate(context: &mut PolicyContext<'_>) {
             continue;
         }
         let routes = routes.remove(&object.id).unwrap_or_default();
-        let limits = Vec::from_iter(
-            limits
-                .iter()
-                .filter(|it| it.0.id == object.id)
-                .map(|it| it.1),
-        );
+        let limits = limits.remove(&object.id).unwrap_or_default();
         match read_access(context, &scope, &routes, &grants) {
             Ok(access) if rate_limits::translate(context, object, &limits, &scope.to_spec()) => {
                 servers.push((scope, access))
@@ -119,8 +116,22 @@ pub(super) fn translate(context: &mut PolicyContext<'_>) {
             Err(error) => refuse(context, &scope, &error),
         }
     }
+
+    // A webhook can add ports that a pod's template lacks.
+    let pods = Vec::from_iter(input.of_kind("", "Pod").map(|object| SourceWorkload {
+        object,
+        pod: &object.manifest,
+        pointer: String::new(),
+        namespace: None,
+    }));
+    let pods = WorkloadIndex::new(&pods);
+    let mut by_selector = CandidateIndex::default();
+    for server @ (scope, _) in &servers {
+        let labels = scope.selector.required_labels();
+        by_selector.insert(scope.object.namespace(), labels, server);
+    }
     for (scope, access) in &servers {
-        let is_guarded = needs_guard(context, scope, access, &servers);
+        let is_guarded = needs_guard(context, scope, access, &by_selector, &pods);
         if let Err(error) = emit(context, scope, access, is_guarded) {
             refuse(context, scope, &error);
         }
@@ -136,8 +147,7 @@ fn is_admin_port(context: &PolicyContext<'_>, scope: &ServerScope<'_>) -> bool {
     let namespace = context.input.namespace(name);
     let inherited = namespace.and_then(|namespace| namespace.annotation(ADMIN_PORT));
 
-    let mut workloads = context.workloads_in(name);
-    workloads.retain(|workload| scope.selector.matches(workload.labels()));
+    let workloads = context.selected_workloads(name, &scope.selector);
     let mut annotations = workloads
         .iter()
         .map(|workload| workload.annotation(ADMIN_PORT));
@@ -233,7 +243,7 @@ fn read_access(
 
 fn is_probed(context: &PolicyContext<'_>, scope: &ServerScope<'_>) -> bool {
     context
-        .workloads_in(scope.object.namespace())
+        .selected_workloads(scope.object.namespace(), &scope.selector)
         .iter()
         .any(|workload| {
             let probes = workload.containers().flat_map(|it| {
@@ -253,23 +263,15 @@ fn needs_guard(
     context: &mut PolicyContext<'_>,
     scope: &ServerScope<'_>,
     access: &ServerAccess,
-    servers: &[(ServerScope<'_>, ServerAccess)],
+    servers: &CandidateIndex<&(ServerScope<'_>, ServerAccess)>,
+    pods: &WorkloadIndex<'_>,
 ) -> bool {
     let id = &scope.object.id;
-    // A webhook can add ports that a pod's template lacks.
-    let pods = context.input.in_namespace("", "Pod", &id.namespace);
-    let mut workloads = Vec::from_iter(pods.map(|object| SourceWorkload {
-        object,
-        pod: &object.manifest,
-        pointer: String::new(),
-        namespace: None,
-    }));
-    workloads.extend(context.workloads_in(&id.namespace).into_iter().cloned());
+    let labels = scope.selector.required_labels();
+    let workloads = context.selected_workloads(&id.namespace, &scope.selector);
+    let pods = pods.candidates(&id.namespace, labels.iter().copied());
     let mut is_needed = false;
-    for (other, theirs) in servers
-        .iter()
-        .filter(|it| it.0.object.namespace() == id.namespace)
-    {
+    for (other, theirs) in servers.intersecting(&id.namespace, labels) {
         if other.is_external()
             || !may_precede(scope.object, other.object)
             || !scope.selector.intersects(&other.selector)
@@ -284,7 +286,8 @@ fn needs_guard(
             |it: &SourceWorkload<'_>| !scope.ports_of(it).is_disjoint(&other.ports_of(it));
         if scope.port == other.port
             || scope.port.is_string() != other.port.is_string()
-            || workloads.iter().any(is_shared)
+            || workloads.iter().copied().any(is_shared)
+            || pods.iter().copied().any(is_shared)
         {
             is_needed = true;
             let message = format!(

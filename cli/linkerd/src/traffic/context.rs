@@ -28,6 +28,8 @@ pub(super) struct TrafficContext<'a> {
     pub(super) profiles: BTreeMap<(ServiceName<'a>, &'a str), &'a SourceId>,
     /// The routes of each Service.
     pub(super) routes: BTreeMap<ServiceName<'a>, Vec<&'a SourceObject>>,
+    /// The first TrafficPolicy that the user has written for each Service.
+    written_policies: BTreeMap<ServiceName<'a>, &'a SourceId>,
     /// The fields of a rule in the cluster's HTTPRoute CRD, if the input has that.
     rule_fields: Option<BTreeSet<&'a str>>,
 }
@@ -43,12 +45,22 @@ impl<'a> TrafficContext<'a> {
         let mut versions = crds.flat_map(|it| it.spec()["versions"].items());
         let pointer = "/schema/openAPIV3Schema/properties/spec/properties/rules/items/properties";
         let fields = versions.find_map(|it| it.pointer(pointer)?.as_object());
+        let mut written_policies = BTreeMap::new();
+        for policy in input.of_kind(MAILLE_GROUP, "TrafficPolicy") {
+            if let Some(name) = policy.spec()["targetRef"]["name"].as_str()
+                && !is_generated(policy)
+            {
+                let service = (policy.namespace(), name);
+                written_policies.entry(service).or_insert(&policy.id);
+            }
+        }
         Self {
             input,
             migration,
             opaque_ports,
             profiles: BTreeMap::new(),
             routes: BTreeMap::new(),
+            written_policies,
             rule_fields: fields.map(|it| it.keys().map(String::as_str).collect()),
         }
     }
@@ -142,10 +154,10 @@ impl<'a> TrafficContext<'a> {
             let grants = self
                 .input
                 .in_namespace(GATEWAY_GROUP, "ReferenceGrant", namespace);
-            let is_granted = grants
-                .map(SourceObject::spec)
-                .any(|it| it["from"].items().any(is_from) && it["to"].items().any(is_to));
-            if source.namespace == parent.0 && namespace != parent.0 && !is_granted {
+            let permits =
+                |it: &Value| it["from"].items().any(is_from) && it["to"].items().any(is_to);
+            let needs_grant = source.namespace == parent.0 && namespace != parent.0;
+            if needs_grant && !grants.map(SourceObject::spec).any(permits) {
                 let message = format!(
                     "needs a ReferenceGrant for each {kind} of `{}`; create one",
                     parent.0
@@ -214,17 +226,12 @@ impl<'a> TrafficContext<'a> {
         mut spec: Value,
     ) -> Translated {
         let has_retries = spec["retries"]["attempts"].as_u64() > Some(0);
-        let mut policies = self
-            .input
-            .in_namespace(MAILLE_GROUP, "TrafficPolicy", namespace);
-        if let Some(own) =
-            policies.find(|it| it.spec()["targetRef"]["name"] == name && !is_generated(it))
-        {
+        if let Some(own) = self.written_policies.get(&(namespace, name)) {
             let mut message = format!("already targets the Service; add {spec} to it");
             if has_retries {
                 message += &format!(", and the label `{RETRY_METHODS_LABEL}: all`");
             }
-            self.migration.differ(source, &own.id.to_string(), message);
+            self.migration.differ(source, &own.to_string(), message);
             return Ok(());
         }
         spec["targetRef"] = json!({"name": name});

@@ -6,11 +6,11 @@ use cli_core::util::json::ValueExt;
 use serde_json::{Value, json};
 
 use super::annotations::entries;
+use super::port_users::PortUsers;
 use crate::input::LinkerdInput;
 use crate::output::Migration;
-use crate::security::selects_pod;
-use crate::source::{POLICY_GROUP, PROFILE_GROUP, SourceId, SourceObject};
-use crate::workload::{Membership, SourceWorkload, port_number, port_range};
+use crate::source::{PROFILE_GROUP, SourceId, SourceObject};
+use crate::workload::{Membership, SourceWorkload, WorkloadIndex, port_number, port_range};
 
 pub(super) const OPAQUE_PORTS: &str = "config.linkerd.io/opaque-ports";
 /// The default of Linkerd's chart. An annotation replaces it.
@@ -32,30 +32,28 @@ pub(super) fn translate(
     workloads: &[SourceWorkload<'_>],
     migration: &mut Migration,
 ) -> OpaquePorts {
+    let by_label = WorkloadIndex::new(workloads);
+    let users = PortUsers::new(input);
     let mut opaque = OpaquePorts::new();
     let services = input.of_kind("", "Service");
     for service in services.filter(|it| !input.is_linkerd_namespace(it.namespace())) {
-        let is_meshed = |it: &SourceWorkload<'_>| it.membership() != Membership::Unmeshed;
-        let backends = Vec::from_iter(
-            workloads
-                .iter()
-                .filter(|it| it.is_behind(service) && is_meshed(it)),
-        );
+        let mut backends = by_label.behind(service);
+        backends.retain(|workload| workload.membership() != Membership::Unmeshed);
         for (index, port) in service.spec()["ports"].items().enumerate() {
             let Some(number) = tcp_port(port) else {
                 continue;
             };
             let protocol = port["appProtocol"].text();
-            let is_routed = || has_http_settings(input, service, number);
+            let is_routed = || has_http_settings(&users, service, number);
             let is_marked = protocol.starts_with("linkerd.io/")
                 || is_marked_on_service(input, service, port, number)
                 || backends
                     .iter()
-                    .any(|it| is_marked_on_pod(input, it, port, is_routed));
+                    .any(|it| is_marked_on_pod(&users, it, port, is_routed));
             if !HTTP_PROTOCOLS.contains(&protocol) && (is_marked || !protocol.is_empty()) {
                 opaque.insert((service.id.clone(), number));
             }
-            if is_marked && backends.iter().any(|it| has_http_server(input, it, port)) {
+            if is_marked && backends.iter().any(|it| has_http_server(&users, it, port)) {
                 let message = "is not declared opaque, because its Server expects HTTP";
                 migration.differ(&service.id, &format!("port {number}"), message);
             } else if is_marked {
@@ -64,7 +62,7 @@ pub(super) fn translate(
         }
     }
     for workload in workloads {
-        report_undeclared(input, workload, migration);
+        report_undeclared(&users, workload, migration);
     }
     opaque
 }
@@ -121,7 +119,7 @@ fn is_marked_on_service(
 /// Linkerd's clients see only a Service's marks and the default list. They still apply HTTP routes
 /// to a port that only its pods or its Server mark, so such a port must stay undeclared.
 fn is_marked_on_pod(
-    input: &LinkerdInput,
+    users: &PortUsers<'_>,
     workload: &SourceWorkload<'_>,
     port: &Value,
     is_routed: impl Fn() -> bool,
@@ -129,30 +127,19 @@ fn is_marked_on_pod(
     let Some(target) = workload.target_port(port) else {
         return false;
     };
-    let default = input.settings.values["proxy"]["opaquePorts"].as_str();
+    let default = users.input.settings.values["proxy"]["opaquePorts"].as_str();
     let default = default.unwrap_or(DEFAULT_PORTS);
     let is_in = |list: &str| entries(list).any(|it| covers(workload, it, target));
     let is_marked = is_in(workload.annotation(OPAQUE_PORTS).unwrap_or(default))
-        || servers_of(input, workload, port)
+        || users
+            .servers_of(workload, port)
             .into_iter()
             .any(is_opaque_server);
     is_marked && (is_in(default) || !is_routed())
 }
 
 /// Returns whether clients apply a route, a profile or annotations to the requests for a port.
-fn has_http_settings(input: &LinkerdInput, service: &SourceObject, port: u16) -> bool {
-    let (namespace, name) = (service.namespace(), service.name());
-    let host = format!("{name}.{namespace}.svc.{}", input.settings.cluster_domain);
-    let applies = |object: &SourceObject| match object.id.kind.as_str() {
-        "ServiceProfile" => object.name() == host && object.spec()["routes"][0].is_object(),
-        "HTTPRoute" | "GRPCRoute" => object.spec()["parentRefs"].items().any(|it| {
-            it["kind"] == "Service"
-                && it["name"] == name
-                && it["namespace"].as_str().unwrap_or(object.namespace()) == namespace
-                && (it["port"].is_null() || it["port"] == port)
-        }),
-        _ => false,
-    };
+fn has_http_settings<'a>(users: &PortUsers<'a>, service: &'a SourceObject, port: u16) -> bool {
     let annotations = service.manifest["metadata"]["annotations"].as_object();
     let is_for_requests = |key: &str| {
         matches!(
@@ -161,23 +148,7 @@ fn has_http_settings(input: &LinkerdInput, service: &SourceObject, port: u16) ->
         )
     };
     annotations.is_some_and(|it| it.keys().any(|key| is_for_requests(key)))
-        || input.objects().any(applies)
-}
-
-/// Returns the Servers for the target of a Service's port.
-fn servers_of<'a>(
-    input: &'a LinkerdInput,
-    workload: &SourceWorkload<'_>,
-    port: &Value,
-) -> Vec<&'a SourceObject> {
-    let servers = input.in_namespace(POLICY_GROUP, "Server", workload.object.namespace());
-    Vec::from_iter(servers.filter(|server| {
-        let (spec, target) = (server.spec(), workload.target_port(port));
-        spec["podSelector"].is_object()
-            && selects_pod(&spec["podSelector"], server.namespace(), workload.labels())
-            && target.is_some()
-            && workload.port(&spec["port"]) == target
-    }))
+        || users.is_routed_port(service, port)
 }
 
 fn is_opaque_server(server: &SourceObject) -> bool {
@@ -185,15 +156,11 @@ fn is_opaque_server(server: &SourceObject) -> bool {
 }
 
 /// The policy of such a Server may have conditions on requests, and would deny opaque connections.
-fn has_http_server(input: &LinkerdInput, workload: &SourceWorkload<'_>, port: &Value) -> bool {
-    let servers = servers_of(input, workload, port).into_iter();
+fn has_http_server(users: &PortUsers<'_>, workload: &SourceWorkload<'_>, port: &Value) -> bool {
+    let servers = users.servers_of(workload, port).into_iter();
     servers.filter(|it| !is_opaque_server(it)).any(|server| {
-        let objects = input
-            .objects()
-            .filter(|it| it.namespace() == server.namespace());
-        let mut parents = objects.flat_map(|it| it.spec()["parentRefs"].items());
         !matches!(server.spec()["proxyProtocol"].text(), "" | "unknown")
-            || parents.any(|it| it["kind"] == "Server" && it["name"] == server.name())
+            || users.is_routed_server(server)
     })
 }
 
@@ -204,13 +171,12 @@ fn covers(workload: &SourceWorkload<'_>, entry: &str, port: u16) -> bool {
 }
 
 fn report_undeclared(
-    input: &LinkerdInput,
+    users: &PortUsers<'_>,
     workload: &SourceWorkload<'_>,
     migration: &mut Migration,
 ) {
     for entry in entries(workload.own_annotation(OPAQUE_PORTS).unwrap_or_default()) {
-        let services = input.in_namespace("", "Service", workload.object.namespace());
-        let services = services.filter(|it| workload.is_behind(it));
+        let services = users.services_of(workload).into_iter();
         let ports = services.flat_map(|it| it.spec()["ports"].items());
         let mut targets = ports.filter_map(|it| workload.target_port(it));
         if !targets.any(|it| covers(workload, entry, it)) {

@@ -58,7 +58,8 @@ fn translate_service<'a>(
         return Ok(());
     }
     let migration = &mut *context.migration;
-    for (_, profile) in context.profiles.iter().filter(|((it, _), _)| *it == name) {
+    let profiles = context.profiles.range((name, "")..);
+    for (_, profile) in profiles.take_while(|((it, _), _)| *it == name) {
         let message = format!("also apply to the clients for which {profile} overrode them");
         migration.differ(id, "annotations", message);
     }

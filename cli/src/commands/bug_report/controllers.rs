@@ -36,7 +36,7 @@ pub(super) async fn collect(collector: &Collector, cluster: &Cluster, namespace:
     };
     let proxies = async {
         let path = "mesh/proxies.json";
-        let send = async |mut client: Client| client.proxies(api::ProxiesRequest {}).await;
+        let send = async |mut client: Client| client.proxies(api::ProxiesRequest::default()).await;
         let mut responses = query_all(collector, cluster, path, send).await;
         // The views differ only during a partition.
         responses.dedup_by_key(|response| response.silent_controllers.clone());

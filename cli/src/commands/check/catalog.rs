@@ -326,11 +326,15 @@ checks! {
                 writes, except for certificates and revocations."
             remedy: "Free up space, or enlarge the volume."
         DataIntact "data-intact"
-            verifies: "no file has been deleted from a controller's data directory"
+            verifies: "no file has been deleted from a controller's data directory, and no \
+                issuance record is lost"
             cause: "Files of a running controller have been deleted or truncated, so a restart \
-                would lose its data."
-            remedy: "Run `maille snapshot save` now. Then replace the data of one controller at a \
-                time, or restore that snapshot. See docs/guides/disaster-recovery.md."
+                would lose its data. A warning means that the only copy of old issuance records \
+                was in corrupt or deleted tables."
+            remedy: "For deleted files, run `maille snapshot save` now. Then replace the data of \
+                one controller at a time, or restore that snapshot. See \
+                docs/guides/disaster-recovery.md. For lost records, keep the earlier backups. The \
+                warning ends when the records would have been pruned."
         ControllerMemory "controller-memory"
             verifies: "no controller is near its memory limit"
             cause: "A controller is short of memory. It first drops statistics and taps, and then \
@@ -338,9 +342,10 @@ checks! {
             remedy: "Raise the chart's `resources.limits.memory` or systemd's `MemoryMax`, or add \
                 controllers."
         BackupRecent "backup-recent"
-            verifies: "the last backup is no older than `backupMaxAge`"
-            cause: "No backup is recorded within `backupMaxAge`, or a wrong clock has dated the \
-                last one in the future."
+            verifies: "the last backup is no older than `backupMaxAge`, and follows the last \
+                rotation"
+            cause: "No backup is recorded within `backupMaxAge`, or since a rotation of the secrets \
+                or of the root CA. Or a wrong clock has dated the last one in the future."
             remedy: "Schedule backups, or run the CronJob or the systemd service `maille-backup` \
                 and read its log. See docs/guides/backup-and-restore.md."
         MembersReachable "members-reachable"

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use cli_core::kubernetes::objects::Pod;
 use cli_core::util::json::ValueExt;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use xds_api::application_ports::REDIRECTED_PORTS_ANNOTATION;
 use xds_api::network_policy::{CutOff, Direction, Isolation};
@@ -15,6 +16,7 @@ use xds_api::ports;
 use super::finding::Verdict;
 use super::{CheckId, Finding};
 use crate::commands::install::GATEWAY_LABEL;
+use crate::selectors::{Labels, PodSelectors};
 
 const GUIDE: &str = "docs/guides/network-policies.md";
 const NOT_BLOCKED: &str = "no NetworkPolicy blocks traffic between sidecars";
@@ -40,6 +42,27 @@ impl MtlsPort {
     }
 }
 
+/// NetworkPolicies, by the labels that they select.
+struct PolicyIndex<'a>(PodSelectors<'a, Value>);
+
+impl<'a> PolicyIndex<'a> {
+    fn new(policies: &'a [Value]) -> Self {
+        Self(PodSelectors::new(policies, |policy| {
+            let required = Labels::deserialize(&policy["spec"]["podSelector"]["matchLabels"]);
+            let namespace = policy["metadata"]["namespace"].text();
+            Some((namespace, required.unwrap_or_default()))
+        }))
+    }
+
+    /// Returns at least the policies that select a pod.
+    fn of(&self, pod: &Value) -> Vec<Value> {
+        let metadata = &pod["metadata"];
+        let labels = Labels::deserialize(&metadata["labels"]).unwrap_or_default();
+        let found = self.0.matching(metadata["namespace"].text(), &labels);
+        found.into_iter().cloned().collect()
+    }
+}
+
 /// Runs the checks of the meshed pods.
 pub(super) fn check_meshed(policies: &[Value], meshed: &[&Pod], port: MtlsPort) -> [Finding; 3] {
     let meshed = &Vec::from_iter(meshed.iter().map(|pod| json!(pod)));
@@ -53,10 +76,12 @@ pub(super) fn check_meshed(policies: &[Value], meshed: &[&Pod], port: MtlsPort) 
 /// Checks for policies that would block these pods if they had sidecars. A new mesh uses the
 /// application's ports, so a sidecar needs only the controllers besides.
 pub(super) fn check_unmeshed(policies: &[Value], pods: &[&Pod]) -> Finding {
+    let index = PolicyIndex::new(policies);
     let mut offenders = BTreeSet::new();
     for pod in pods {
         let pod = json!(pod);
-        if let Some(isolation) = Isolation::of(policies, &pod, Direction::Egress)
+        let policies = index.of(&pod);
+        if let Some(isolation) = Isolation::of(&policies, &pod, Direction::Egress)
             && let Some(policy) = isolation.blocks(ports::CONTROLLER_XDS)
         {
             offenders.insert(policy.qualified_name());
@@ -75,12 +100,7 @@ pub(super) fn check_unmeshed(policies: &[Value], pods: &[&Pod]) -> Finding {
 }
 
 fn blocked(policies: &[Value], meshed: &[Value], port: MtlsPort) -> Finding {
-    let on_mesh_port = meshed.iter().flat_map(|pod| {
-        blocked_ports(policies, pod).map(|(policy, traffic)| {
-            let policy = policy["metadata"]["name"].text();
-            format!("{} ({traffic}, by {policy})", pod.qualified_name())
-        })
-    });
+    let policies = &PolicyIndex::new(policies);
     let advice = format!(
         "a NetworkPolicy blocks this port; use the application's ports (see {GUIDE}), or allow meshed pods to reach each other on TCP 4743. They also need the controllers on TCP 4700"
     );
@@ -88,7 +108,13 @@ fn blocked(policies: &[Value], meshed: &[Value], port: MtlsPort) -> Finding {
     if port >= MtlsPort::PreferApplication {
         return cut_off(policies, meshed, true, &see_guide);
     }
-    let offenders: Vec<String> = on_mesh_port.collect();
+    let mut offenders = Vec::new();
+    for pod in meshed {
+        for (policy, traffic) in blocked_ports(&policies.of(pod), pod) {
+            let policy = policy["metadata"]["name"].text();
+            offenders.push(format!("{} ({traffic}, by {policy})", pod.qualified_name()));
+        }
+    }
     if !offenders.is_empty() {
         return Finding::from_offenders(CheckId::MeshPortOpen, &offenders, NOT_BLOCKED, &advice);
     }
@@ -101,11 +127,12 @@ fn blocked(policies: &[Value], meshed: &[Value], port: MtlsPort) -> Finding {
 }
 
 /// Only warns if the blocked peers may be ones that do not need the port.
-fn cut_off(policies: &[Value], meshed: &[Value], is_direct: bool, advice: &str) -> Finding {
+fn cut_off(policies: &PolicyIndex<'_>, meshed: &[Value], is_direct: bool, advice: &str) -> Finding {
     let found = meshed.iter().filter_map(|pod| {
         // A gateway has no redirected ports, but dials those of others.
         let redirected = redirected_ports(pod).or_else(|| is_gateway(pod).then(PortSet::default));
-        let found = CutOff::find(policies, pod, redirected.as_ref().filter(|_| is_direct))?;
+        let dialled = if is_direct { redirected.as_ref() } else { None };
+        let found = CutOff::find(&policies.of(pod), pod, dialled)?;
         Some((
             format!("{} ({found})", pod.qualified_name()),
             found.is_certain(),
@@ -138,6 +165,7 @@ fn blocked_ports<'a>(
 }
 
 fn opened(policies: &[Value], meshed: &[Value], port: MtlsPort) -> Finding {
+    let index = PolicyIndex::new(policies);
     let closed_ports = |pod: &Value| {
         let closed = redirected_ports(pod).filter(|_| port == MtlsPort::Application);
         closed.unwrap_or_default()
@@ -145,7 +173,8 @@ fn opened(policies: &[Value], meshed: &[Value], port: MtlsPort) -> Finding {
     let by_ingress = |pod: &Value| {
         let closed = closed_ports(pod);
         let open = PortSet::all().without(&closed);
-        let isolation = Isolation::of(policies, pod, Direction::Ingress)?;
+        let policies = index.of(pod);
+        let isolation = Isolation::of(&policies, pod, Direction::Ingress)?;
         let (policy, declared) = isolation.opened_by_mesh_port()?;
         let declared: String = declared.iter().map(|port| format!("{port}, ")).collect();
         let ports = match (closed.is_empty(), open.is_empty()) {
@@ -159,8 +188,11 @@ fn opened(policies: &[Value], meshed: &[Value], port: MtlsPort) -> Finding {
     let has_open_port = |pod: &Value| !is_gateway(pod) && closed_ports(pod) != PortSet::all();
     let leads_anywhere = meshed.iter().any(has_open_port);
     let by_egress = |pod: &Value| {
-        let isolation =
-            Isolation::of(policies, pod, Direction::Egress).filter(|_| leads_anywhere)?;
+        if !leads_anywhere {
+            return None;
+        }
+        let policies = index.of(pod);
+        let isolation = Isolation::of(&policies, pod, Direction::Egress)?;
         let policy = isolation.opened_by_mesh_port()?.0["metadata"]["name"].text();
         Some(format!(
             "{} (by {policy}: other ports of its servers)",

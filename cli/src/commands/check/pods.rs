@@ -16,12 +16,11 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use xds_api::maille::v1::StatusRequest;
-
 use super::control_plane::{configuration, excluded_namespaces};
 use super::network::MtlsPort;
 use super::{CheckId, Finding, Scope, add_unknown, network, one_line};
 use crate::commands::install::GATEWAY_LABEL;
+use crate::commands::operate::status::fetch_brief;
 use crate::inject::INJECT_KEY;
 use crate::util::suggest::closest_match;
 
@@ -69,10 +68,8 @@ impl InjectionPolicy<'_> {
 }
 
 async fn mtls_port(cluster: Option<&Cluster>) -> Option<MtlsPort> {
-    let status = cluster?.call(async |mut client| client.status(StatusRequest {}).await);
-    Some(MtlsPort::from_status(
-        &status.await.ok()?.get_ref().mtls_port,
-    ))
+    let status = cluster?.call(fetch_brief).await.ok()?;
+    Some(MtlsPort::from_status(&status.mtls_port))
 }
 
 pub(super) async fn findings(target: &ProxyCheck<'_>) -> Vec<Finding> {

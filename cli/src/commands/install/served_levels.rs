@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use cli_core::args::connection::KubernetesArgs;
 use cli_core::cluster::{Client, Cluster};
-use cli_core::failure::{Exit, Failure, Outcome};
+use cli_core::failure::{Exit, Failure, FailureContext, Outcome};
 use cli_core::printer::{eprint, truncated_list};
+use tonic::{Code, Status};
 use xds_api::generated::maille::v1 as api;
 use xds_api::node::{OLDEST_SERVED_LEVEL, oldest_served_release};
 
 use super::MAX_LISTED;
+use crate::commands::operate::status::fetch_brief;
 
 /// An upgrade also repairs controllers that do not respond, so it does not wait long for them.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,14 +31,24 @@ pub(super) async fn check(target: &KubernetesArgs) -> Outcome {
         Ok(cluster) => cluster,
         Err(failure) => return unchecked(failure),
     };
-    let status = async |mut client: Client| client.status(api::StatusRequest {}).await;
-    match cluster.request("cannot get the status", status).await {
+    let status = cluster.call(fetch_status).await;
+    match status.rpc_context("cannot get the status") {
         Ok(status) => check_mesh(&status)?,
         Err(failure) => return unchecked(failure),
     }
     match cluster.proxies().await {
         Ok(response) => check_proxies(&response.proxies),
         Err(failure) => unchecked(failure),
+    }
+}
+
+async fn fetch_status(mut client: Client) -> Result<api::StatusResponse, Status> {
+    match fetch_brief(client.clone()).await {
+        // The oldest meshes, which this guard is for, have only the status with hashes.
+        Err(status) if status.code() == Code::Unimplemented => {
+            Ok(client.status(api::StatusRequest {}).await?.into_inner())
+        }
+        result => result,
     }
 }
 

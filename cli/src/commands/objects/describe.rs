@@ -40,7 +40,7 @@ pub(in crate::commands) async fn run(
     }
     if !found.objects.is_empty() {
         // The user may be allowed to read the objects, but not to list proxies.
-        let proxies = cluster.proxies().await.ok().map(|all| all.proxies);
+        let proxies = table::lagging_proxies(&found.objects, cluster).await.ok();
         let mut texts = Vec::new();
         for object in &found.objects {
             texts.push(describe(object, proxies.as_deref())? + &in_effect(object, cluster).await);

@@ -2,6 +2,7 @@
 
 mod operations;
 mod evidence;
+mod workloads;
 mod policies;
 mod suggest;
 

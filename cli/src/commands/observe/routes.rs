@@ -114,17 +114,27 @@ async fn rules(service: Option<&str>, args: &Routes, cluster: &Cluster) -> Outco
     {
         namespaces.push(namespace);
     }
+    // With `-A`, an unqualified name stands for a Service of any namespace.
+    let selector = selector(service, args);
+    let related_to = (service.is_some() && !selector.namespace.is_empty()).then_some(selector);
     let mut rules = Vec::new();
     for namespace in namespaces {
         for kind in KINDS {
-            for object in objects(kind, namespace, args, cluster).await? {
+            let request = api::GetRequest {
+                kind: kind.into(),
+                namespace: namespace.to_owned(),
+                all_namespaces: args.scope.all_namespaces,
+                related_to: related_to.clone(),
+                ..Default::default()
+            };
+            let response = query::fetch(&request, cluster).await;
+            for object in response.rpc_context("cannot list the routes")?.objects {
                 rules.extend(rules_of(&object, &query::parse(&object)?));
             }
         }
     }
-    // The text as typed matches too, in case a namespace is named `svc`.
-    if let Some((service, typed)) = service.zip(args.service.as_deref()) {
-        rules.retain(|rule| has_parent(rule, service) || has_parent(rule, typed));
+    if let Some(service) = service {
+        rules.retain(|rule| has_parent(rule, service));
     }
     Ok(rules)
 }
@@ -150,24 +160,6 @@ fn has_parent(rule: &RuleView, service: &str) -> bool {
             None => service == name,
         }
     })
-}
-
-async fn objects(
-    kind: &str,
-    namespace: &str,
-    args: &Routes,
-    cluster: &Cluster,
-) -> Outcome<Vec<api::Object>> {
-    let request = api::GetRequest {
-        kind: kind.into(),
-        namespace: namespace.to_owned(),
-        all_namespaces: args.scope.all_namespaces,
-        name: String::new(),
-        consistency: api::Consistency::Default.into(),
-    };
-    let response = query::fetch(&request, cluster).await;
-    let response = response.rpc_context("cannot list the routes")?;
-    Ok(response.objects)
 }
 
 fn rules_of(object: &api::Object, route: &Value) -> Vec<RuleView> {

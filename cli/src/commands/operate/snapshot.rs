@@ -1,12 +1,11 @@
 //! `maille snapshot`: saves the mesh state to a file. The controller binary, which owns the format,
 //! inspects and restores snapshots.
 
+mod partial;
+mod series;
 mod download;
 mod retention;
 
-use std::fs::File;
-use std::io;
-use std::io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
 use std::path::Path;
 use std::process::Stdio;
 
@@ -20,13 +19,18 @@ use tempfile::NamedTempFile;
 use tokio::process::Command;
 use xds_api::generated::maille::v1 as api;
 
-use self::download::{Freshness, SnapshotDownload, download};
+use self::download::{Freshness, SnapshotMetadata, SpaceShortage, download};
+use self::retention::Retention;
 use crate::args::operate::{Snapshot, SnapshotAction};
 
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 struct SaveOutput {
     file: String,
     bytes: u64,
+    /// The newest issuance record that the snapshot lacks, unless that one has been pruned.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_missing_record: Option<u64>,
 }
 
 pub(in crate::commands) async fn run(
@@ -74,47 +78,118 @@ async fn save(file: &Path, cluster: &Cluster, printer: Printer) -> Outcome {
         return Err(Failure::new(Exit::Refused, message)
             .hint("choose a new file name; snapshots are never overwritten"));
     }
-    let partial = create_partial(file).context(format!("cannot write {}", file.display()))?;
-    let SnapshotDownload {
-        bytes, is_stale, ..
-    } = download(cluster, partial.as_file(), Freshness::Any).await?;
-    store(file, partial, bytes, printer)?;
-    if is_stale {
+    let context = format!("cannot write {}", file.display());
+    let absolute = std::path::absolute(file).context(&context)?;
+    let directory = absolute.parent().unwrap_or(&absolute);
+    let (metadata, transfer) = download(cluster, directory, Freshness::Any).await?;
+    let written = transfer.file.map_err(|shortage| shortage.error);
+    store(
+        file,
+        written.context(context)?,
+        transfer.bytes,
+        &metadata,
+        printer,
+    )?;
+    if metadata.is_stale {
         eprint(
             "warning: the controller could not reach a quorum, so this snapshot may lack the \
              latest writes; keep your previous snapshot, and check `maille members`",
         );
     } else {
-        record(cluster).await;
+        record(cluster, &metadata).await;
     }
     Ok(())
 }
 
-/// Adds a snapshot to a directory. Deletes older ones only when a current one is on disk.
+/// Adds a snapshot to a directory. Changes older ones only when a current one is on disk, or when a
+/// quorum has confirmed one that does not fit.
 async fn backup(directory: &Path, keep: u16, cluster: &Cluster, printer: Printer) -> Outcome {
     if !directory.is_dir() {
         let message = format!("{} is not a directory", directory.display());
         return Err(Failure::new(Exit::NotFound, message).hint("create or mount it first"));
     }
-    let partial = NamedTempFile::with_prefix_in(retention::PARTIAL, directory)
-        .context(format!("cannot write to {}", directory.display()))?;
-    let SnapshotDownload { bytes, series, .. } =
-        download(cluster, partial.as_file(), Freshness::Confirmed).await?;
-    let name = retention::file_name(&series, Timestamp::now());
-    store(&directory.join(&name), partial, bytes, printer)?;
-    record(cluster).await;
-    let pruned = retention::prune(directory, &series, &name, keep.into());
-    pruned.context(format!(
-        "cannot delete old backups in {}",
+    // Each round that does not end the loop frees space, of which there is only so much.
+    loop {
+        let (metadata, transfer) = download(cluster, directory, Freshness::Confirmed).await?;
+        let name = series::file_name(&metadata.series, Timestamp::now());
+        let read_series = || {
+            series::read(directory, &metadata.series, &name).map(|backups| Retention {
+                directory,
+                backups,
+                lacks_records: metadata.last_missing_record.is_some(),
+            })
+        };
+        let context = format!("cannot prune the old backups in {}", directory.display());
+        match transfer.file {
+            Ok(written) => {
+                partial::verify(&written).context("cannot read the new backup back")?;
+                store(
+                    &directory.join(&name),
+                    written,
+                    transfer.bytes,
+                    &metadata,
+                    printer,
+                )?;
+                record(cluster, &metadata).await;
+                let pruned = read_series().and_then(|series| series.prune(keep.into()));
+                return pruned.context(context);
+            }
+            Err(shortage) => {
+                let freed = read_series().and_then(|mut series| series.make_room(shortage.bytes));
+                if !freed.context(context)? {
+                    return Err(space_failure(
+                        directory,
+                        transfer.bytes,
+                        shortage,
+                        &metadata,
+                    ));
+                }
+            }
+        }
+    }
+}
+
+fn space_failure(
+    directory: &Path,
+    bytes: u64,
+    shortage: SpaceShortage,
+    metadata: &SnapshotMetadata,
+) -> Failure {
+    let retained = if metadata.last_missing_record.is_some() {
+        "its newest backup, and those with the only copy of issuance records"
+    } else {
+        "its newest backup"
+    };
+    let message = format!(
+        "a backup of {bytes} bytes does not fit into {}, even if the series kept only {retained}",
         directory.display()
+    );
+    Failure::failed(message).caused_by(shortage.error).hint(format!(
+        "enlarge the volume, which needs space for two complete backups, or move away the files \
+         whose names do not start with {}; they are never deleted",
+        metadata.series
     ))
 }
 
-fn store(file: &Path, partial: NamedTempFile, bytes: u64, printer: Printer) -> Outcome {
-    persist(partial, file).context(format!("cannot write {}", file.display()))?;
+fn store(
+    file: &Path,
+    written: NamedTempFile,
+    bytes: u64,
+    metadata: &SnapshotMetadata,
+    printer: Printer,
+) -> Outcome {
+    partial::persist(written, file).context(format!("cannot write {}", file.display()))?;
+    if let Some(number) = metadata.last_missing_record {
+        eprint(&format!(
+            "warning: this snapshot lacks the issuance records up to {number}, which the \
+             controller has lost or is still fetching; keep the earlier snapshots, and see \
+             `maille check`"
+        ));
+    }
     let saved = SaveOutput {
         file: file.display().to_string(),
         bytes,
+        last_missing_record: metadata.last_missing_record,
     };
     printer.text(&saved, || {
         format!("saved {} ({} bytes)\n", saved.file, saved.bytes)
@@ -122,9 +197,11 @@ fn store(file: &Path, partial: NamedTempFile, bytes: u64, printer: Printer) -> O
 }
 
 /// Reports a backup to the controllers. A failure is only a warning, because the file is usable.
-async fn record(cluster: &Cluster) {
-    let call =
-        cluster.call(async |mut client| client.record_backup(api::RecordBackupRequest {}).await);
+async fn record(cluster: &Cluster, metadata: &SnapshotMetadata) {
+    let request = api::RecordBackupRequest {
+        log_index: metadata.log_index,
+    };
+    let call = cluster.call(async |mut client| client.record_backup(request).await);
     if let Err(status) = call.await {
         eprint(&format!(
             "warning: the snapshot is complete, but `maille check` does not count it: {}",
@@ -133,35 +210,16 @@ async fn record(cluster: &Cluster) {
     }
 }
 
-/// Creates a file beside `file` under a unique name, so that a killed process does not block a
-/// later save. Only its owner can read it, because it gets token hashes and sealed keys.
-fn create_partial(file: &Path) -> io::Result<NamedTempFile> {
-    let file = std::path::absolute(file)?;
-    NamedTempFile::with_prefix_in(retention::PARTIAL, file.parent().unwrap_or(&file))
-}
-
-fn persist(partial: NamedTempFile, file: &Path) -> io::Result<()> {
-    let file = std::path::absolute(file)?;
-    let directory = file.parent().unwrap_or(&file);
-    partial.as_file().sync_all()?;
-    partial.persist_noclobber(&file)?;
-    match File::open(directory).and_then(|directory| directory.sync_all()) {
-        // The directory is write-only, or on a network file system that cannot sync one.
-        Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) => {
-            Ok(())
-        }
-        result => result,
-    }
-}
-
 async fn run_controller(arguments: &[&Path]) -> Outcome {
     let binary = binaries::locate("maille-controller")?;
-    let output = Command::new(&binary)
+    // `Command::output` would capture standard error too, which has the reason for a failure.
+    let child = Command::new(&binary)
         .args(arguments)
-        .stderr(Stdio::inherit())
-        .output()
-        .await
+        .stdout(Stdio::piped())
+        .spawn()
         .context(format!("cannot start {}", binary.display()))?;
+    let output = child.wait_with_output().await;
+    let output = output.context(format!("cannot wait for {}", binary.display()))?;
     print_data(&String::from_utf8_lossy(&output.stdout))?;
     if output.status.success() {
         Ok(())
@@ -170,40 +228,5 @@ async fn run_controller(arguments: &[&Path]) -> Outcome {
             "maille-controller failed ({})",
             output.status
         )))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::Write;
-    use std::os::unix::fs::PermissionsExt;
-
-    use super::*;
-
-    fn write_atomic(file: &Path, bytes: &[u8]) -> io::Result<()> {
-        let mut partial = create_partial(file)?;
-        partial.write_all(bytes)?;
-        persist(partial, file)
-    }
-
-    #[test]
-    fn only_its_owner_can_read_a_saved_snapshot() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let file = dir.path().join("mesh.snapshot");
-        write_atomic(&file, b"sealed").expect("write succeeds");
-        let mode = std::fs::metadata(&file).expect("file exists").permissions();
-        assert_eq!(mode.mode() & 0o777, 0o600);
-    }
-
-    #[test]
-    fn concurrently_created_snapshot_is_not_overwritten() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let file = dir.path().join("mesh.snapshot");
-        write_atomic(&file, b"first").expect("write succeeds");
-        let error = write_atomic(&file, b"second").expect_err("file already exists");
-        assert_eq!(error.kind(), std::io::ErrorKind::AlreadyExists);
-        assert_eq!(std::fs::read(&file).expect("file exists"), b"first");
-        let entries = std::fs::read_dir(dir.path()).expect("directory is readable");
-        assert_eq!(entries.count(), 1, "the temporary file was left behind");
     }
 }

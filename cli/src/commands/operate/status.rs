@@ -45,7 +45,7 @@ pub(in crate::commands) async fn run(
     printer: Printer,
 ) -> Outcome {
     let query = async |mut client: Client| {
-        if !args.hashes && !printer.is_structured() {
+        if !args.hashes {
             return fetch_brief(client).await;
         }
         Ok(client.status(api::StatusRequest {}).await?.into_inner())

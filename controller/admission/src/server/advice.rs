@@ -120,7 +120,10 @@ impl AdmissionServer {
             };
             let proxies = &self.mesh.proxies;
             let listing = async {
-                let streams = proxies.limited_proxies().await;
+                let streams = match gaps.workloads() {
+                    Some(workloads) => proxies.proxies_of(workloads).await,
+                    None => proxies.limited_proxies().await,
+                };
                 let findings = analysis::run(move || gaps.finish(&streams)).await?;
                 self.describe(request, findings, &mut warnings, deadline)
                     .await;

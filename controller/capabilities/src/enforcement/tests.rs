@@ -4,6 +4,7 @@
 use xds_api::node::LEVEL;
 
 use super::*;
+use controller_model::testing::random::for_random_changes;
 use controller_model::testing::{TestLog, instance};
 use controller_model::{Command, Instance, InstancePort, Protocol};
 
@@ -138,10 +139,11 @@ fn security_policies_name_the_servers_that_fail_closed() {
 
 #[test]
 fn only_native_proxies_of_the_previous_release_are_old() {
-    let (log, proxies) = mesh();
-    let found = proxies.without_agents(log.state.mesh());
-    let old = found.filter(|(client, _)| *client == LimitedClient::OldProxy);
-    assert_eq!(Vec::from_iter(old.map(|(_, it)| &*it.name)), ["old"]);
+    let (mut log, proxies) = mesh();
+    let object = store(&mut log, &[EXTERNAL]);
+    let found = proxies.candidates(log.state.mesh(), &object).into_iter();
+    let old = found.filter(|(_, client)| *client == LimitedClient::OldProxy);
+    assert_eq!(Vec::from_iter(old.map(|(it, _)| &*it.name)), ["old"]);
 }
 
 #[test]
@@ -195,7 +197,7 @@ fn an_object_names_only_the_proxies_of_its_namespace() {
     let (mut log, mut proxies) = mesh();
     proxies
         .0
-        .insert((LimitedClient::Envoy, Name::new("bank", "vault")));
+        .insert((Name::new("bank", "vault"), LimitedClient::Envoy));
     let in_shop = store(&mut log, &[EXTERNAL]);
     let tracing = "tracing: {collector: {name: web, namespace: shop, port: 80}, protocol: http}";
     let settings = store(&mut log, &[("MeshSettings", tracing)]);
@@ -271,5 +273,42 @@ fn a_rate_limit_on_an_undeclared_port_is_reported() {
             mesh.versionless_changes(&|_| true).len(),
             usize::from(is_reported)
         );
+    }
+}
+
+#[test]
+fn a_rule_affects_only_the_possible_servers_of_a_policy() {
+    let mut affected = 0;
+    for_random_changes(|before, after| {
+        for policy in after.server_policies("shop") {
+            let object = after.parsed(&policy.key()).unwrap();
+            // A review also evaluates the new version in the old mesh.
+            for mesh in [before, after] {
+                let Some(servers) = possible_servers(mesh, &object) else {
+                    continue;
+                };
+                let pods = mesh.instances().values().map(|entry| &entry.instance);
+                for pod in pods.filter(|instance| instance.is_pod()) {
+                    let is_affected = GAP_RULES.iter().any(|rule| {
+                        (rule.detect)(&object).is_some() && (rule.affects)(mesh, &object, &pod.name)
+                    });
+                    let is_listed = servers.contains(&pod.name);
+                    assert!(is_listed || !is_affected, "{}, {}", policy.key(), pod.name);
+                    affected += usize::from(is_affected);
+                }
+            }
+        }
+    });
+    assert!(affected > 20, "{affected}");
+}
+
+#[test]
+fn only_the_proxies_that_a_policy_selects_are_examined() {
+    let (mut log, proxies) = mesh();
+    for (service, expected) in [("web", 4), ("idle", 0)] {
+        let spec = format!("targetRef: {{name: {service}}}, {JWT}");
+        let object = store(&mut log, &[("JWTPolicy", &spec)]);
+        let candidates = proxies.candidates(log.state.mesh(), &object);
+        assert_eq!(candidates.len(), expected, "{service}");
     }
 }

@@ -84,7 +84,7 @@ fn covered_ports(
 
 /// Returns the ports of a workload to which routes extend a policy.
 fn extended_ports(mesh: &Mesh, object: &AnyObject, workload: &Name) -> BTreeSet<u16> {
-    let extended = mesh.policies_of(workload).extended;
+    let extended = mesh.specific_policies_of(workload).extended;
     extended.of(object.kind(), &name_of(object))
 }
 

@@ -11,6 +11,34 @@ use controller_model::policies::server_policy::{ServerPolicy, ServerSpec};
 /// One pair of the `from` and `to` of an authorization rule, without its ports.
 pub type PortRule = (Source, Operation);
 
+/// What some authorization policies decide for one port, whoever the client is.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RuleSummary {
+    has_allow_policy: bool,
+    has_allow_rule: bool,
+    denies_all: bool,
+}
+
+impl RuleSummary {
+    pub(super) fn new<'p, 'a: 'p>(
+        policies: impl IntoIterator<Item = &'p ServerPolicy<'a>>,
+        port: u16,
+    ) -> Self {
+        let mut summary = Self {
+            has_allow_policy: false,
+            has_allow_rule: false,
+            denies_all: false,
+        };
+        for policy in policies {
+            summary.has_allow_policy |= policy.is_allow();
+            summary.has_allow_rule |= !rules([policy], Action::Allow, port).is_empty();
+            summary.denies_all |=
+                rules([policy], Action::Deny, port).contains(&PortRule::default());
+        }
+        summary
+    }
+}
+
 /// Returns whether a policy can reject any traffic of a server that it applies to.
 pub fn restricts(policy: &ServerPolicy<'_>, server: &Server<'_>) -> bool {
     !matches!(policy.spec, ServerSpec::Authorization(_))
@@ -43,7 +71,9 @@ pub fn is_protected(
 /// Returns whether a server denies the requests that no `Allow` policy admits.
 pub fn is_closed(mesh: &Mesh, server: &Server<'_>) -> bool {
     server.has_sidecar
-        && (mesh.denies_by_default() || server.policies().any(ServerPolicy::is_allow))
+        && (mesh.denies_by_default()
+            || server.specific_policies().any(ServerPolicy::is_allow)
+            || server.blanket.summary(server.port).has_allow_policy)
 }
 
 /// Returns whether a server is closed, and has no `Allow` policy with rules that `former` lacked.
@@ -68,9 +98,10 @@ pub fn admits_all_of(mesh: &Mesh, wide: &Server<'_>, narrow: &Server<'_>) -> boo
 
 /// Returns whether a server denies every request of every client.
 pub fn admits_nothing(mesh: &Mesh, server: &Server<'_>) -> bool {
-    let rules = |action| rules(server.policies(), action, server.port);
-    (is_closed(mesh, server) && rules(Action::Allow).is_empty())
-        || (server.has_sidecar && rules(Action::Deny).contains(&PortRule::default()))
+    let specific = RuleSummary::new(server.specific_policies(), server.port);
+    let blanket = server.blanket.summary(server.port);
+    (is_closed(mesh, server) && !specific.has_allow_rule && !blanket.has_allow_rule)
+        || (server.has_sidecar && (specific.denies_all || blanket.denies_all))
 }
 
 /// Returns whether `backend` denies clients that an `Allow` policy admits at `source`, for want of

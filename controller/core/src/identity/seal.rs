@@ -14,7 +14,7 @@ use crate::security::peer_ca::{ClusterSecrets, Kek, key_id};
 use controller_model::{SealedSecret, State, codec::sha256};
 
 /// The name of the wrapped data key among the sealed secrets.
-pub(super) const DATA_KEY: &str = "data-key";
+pub(super) const DATA_KEY: &str = SealedSecret::DATA_KEY;
 /// The start of the names of earlier data keys, which the current one seals. They only decrypt: a
 /// write that began before a rotation can commit after it.
 const FORMER_KEYS: &str = "former/";

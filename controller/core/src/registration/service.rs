@@ -433,9 +433,11 @@ fn parse_instance(
         locality: instance.locality,
         identity: caller.to_string(),
         generation,
-        envoy: instance.envoy.map(|listeners| EnvoyListeners {
-            mesh: listeners.mesh,
-            outbound: listeners.outbound,
+        envoy: instance.envoy.map(|listeners| {
+            Box::new(EnvoyListeners {
+                mesh: listeners.mesh,
+                outbound: listeners.outbound,
+            })
         }),
         ..Instance::default()
     })

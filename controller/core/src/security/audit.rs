@@ -1,5 +1,5 @@
 //! The audit log of denied RPCs: caller, port, method and reason. It covers all services by
-//! inspecting the response status.
+//! inspecting the response status, whose size it limits first.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -17,6 +17,7 @@ use tower_service::Service;
 use tracing::warn;
 
 use crate::security::tls::Caller;
+use crate::util::status_size::limit_status;
 use crate::util::telemetry::Metrics;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -86,7 +87,7 @@ where
         let method = request.uri().path().to_owned();
         let future = self.service.call(request);
         Box::pin(async move {
-            let response = future.await?;
+            let response = limit_status(future.await?);
             if let Some(status) = denial(&response) {
                 denied.inc();
                 let who = caller.as_ref().map(Caller::describe).unwrap_or_default();

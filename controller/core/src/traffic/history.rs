@@ -5,8 +5,10 @@ use std::collections::{HashMap, VecDeque};
 use xds_api::maille::v1::{Party, TrafficStats};
 use xds_api::traffic::is_error_status;
 
+use super::names::NameSummary;
 use super::series::{EncodedSeries, Fold, Series};
 use super::slot::{Millis, Samples, Slot};
+use controller_model::heap::{allocated, hash_table_bytes};
 
 /// More frequent reports share a slot of this length: the usual interval, with a margin.
 const SLOT_LENGTH: Millis = 10_500;
@@ -43,19 +45,22 @@ pub(super) type Flows = Vec<(Series, TrafficStats)>;
 #[derive(Debug, Default)]
 pub(super) struct History {
     /// The workload itself.
-    pub(super) party: Party,
+    party: Party,
     /// The number of its open reporting streams.
     pub(super) streams: u32,
     is_archive: bool,
     /// The start of the first report and the end of the last.
     reported: Option<(Millis, Millis)>,
     series: HashMap<EncodedSeries, SeriesEntry>,
+    /// Has at least the names in `party` and `series`.
+    names: NameSummary,
     last_id: u32,
-    /// Oldest first. Periods without traffic have no slot.
+    /// Oldest first. Periods without traffic have no slot. Has no spare capacity, which would
+    /// take the place of counts.
     slots: VecDeque<Slot>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 struct SeriesEntry {
     id: u32,
     last_seen: Millis,
@@ -98,6 +103,7 @@ impl History {
         for (mut series, stats) in flows {
             folded += u64::from(self.fold(&mut series, &stats, has_capacity));
             let entry = self.series.entry(series.encode()).or_insert_with(|| {
+                self.names.insert_flow(&series.flow);
                 self.last_id = self.last_id.wrapping_add(1);
                 SeriesEntry {
                     id: self.last_id,
@@ -121,7 +127,10 @@ impl History {
             };
             match self.slots.back_mut() {
                 Some(last) if now - last.start <= length => last.append(&slot),
-                _ => self.slots.push_back(slot),
+                _ => {
+                    self.slots.reserve_exact(1);
+                    self.slots.push_back(slot);
+                }
             }
         }
         folded
@@ -159,9 +168,16 @@ impl History {
         let expired = self.slots.drain(..count).map(decode).collect();
         // A slot that ends later may still count a series, if it was merged from older ones.
         let oldest = self.slots.front().map_or(Millis::MAX, |slot| slot.start);
+        let known = self.series.len();
         self.series.retain(|_, entry| entry.last_seen >= oldest);
-        // A departed workload stays for a day, and `bytes` does not count unused capacity.
-        self.slots.shrink_to(2 * self.slots.len());
+        if self.series.len() < known {
+            self.names = NameSummary::default();
+            self.names.insert_party(&self.party);
+            for series in self.series.keys() {
+                self.names.insert_flow(&series.decode().flow);
+            }
+        }
+        self.slots.shrink_to_fit();
         self.series.shrink_to(2 * self.series.len());
         expired
     }
@@ -177,18 +193,82 @@ impl History {
             if let Some(later) = self.slots.remove(index) {
                 self.slots[index - 1].append(&later);
             }
+            self.slots.shrink_to_fit();
         }
     }
 
-    /// Estimates the memory in use.
+    /// Drops a detail of all stored series. Returns the number of those that merged with another.
+    pub(super) fn fold_stored(&mut self, step: Fold) -> u64 {
+        let mut new_ids = HashMap::new();
+        for (encoded, entry) in std::mem::take(&mut self.series) {
+            let mut series = encoded.decode();
+            series.fold(step);
+            let merged = self.series.entry(series.encode()).or_insert(entry);
+            merged.last_seen = merged.last_seen.max(entry.last_seen);
+            let runs = merged.errors.into_iter().chain(entry.errors);
+            merged.errors = runs.max_by_key(|(_, end)| *end);
+            new_ids.insert(entry.id, merged.id);
+        }
+        for slot in &mut self.slots {
+            let mut samples = Samples::new();
+            for (id, stats) in slot.samples() {
+                if let Some(new_id) = new_ids.get(&id) {
+                    samples.entry(*new_id).or_default().merge(&stats);
+                }
+            }
+            *slot = Slot::new(slot.start, slot.end, samples);
+        }
+        (new_ids.len() - self.series.len()) as u64
+    }
+
+    /// Drops all counts.
+    pub(super) fn clear(&mut self) {
+        self.slots = VecDeque::new();
+        self.series = HashMap::new();
+    }
+
+    /// Returns the memory of the slots and the series.
     pub(super) fn bytes(&self) -> usize {
-        let slots: usize = self.slots.iter().map(Slot::bytes).sum();
-        slots + self.series.keys().map(EncodedSeries::bytes).sum::<usize>()
+        let counts: usize = self.slots.iter().map(Slot::heap_bytes).sum();
+        let flows: usize = self.series.keys().map(EncodedSeries::heap_bytes).sum();
+        let slots = allocated(self.slots.capacity() * size_of::<Slot>());
+        let series = hash_table_bytes::<(EncodedSeries, SeriesEntry)>(self.series.capacity());
+        counts + flows + slots + series
+    }
+
+    /// Returns the memory of the workload's names.
+    pub(super) fn party_bytes(&self) -> usize {
+        let Party {
+            namespace,
+            name,
+            owner_kind,
+            owner_name,
+            identity,
+            address,
+            kind: _,
+            mesh: _,
+        } = &self.party;
+        let texts = [namespace, name, owner_kind, owner_name, identity, address];
+        texts.iter().map(|text| allocated(text.capacity())).sum()
     }
 
     /// Returns whether there is neither a stream nor data.
     pub(super) fn is_unused(&self) -> bool {
         self.streams == 0 && self.slots.is_empty()
+    }
+
+    /// Returns the names of the workload and of its flows.
+    pub(super) const fn names(&self) -> &NameSummary {
+        &self.names
+    }
+
+    pub(super) const fn party(&self) -> &Party {
+        &self.party
+    }
+
+    pub(super) fn set_party(&mut self, party: Party) {
+        self.names.insert_party(&party);
+        self.party = party;
     }
 
     /// Returns each series with its ID, and the start of its last run of errors.

@@ -1,46 +1,108 @@
 //! Lists the workloads and Services that traffic statistics refer to, including idle ones.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use xds_api::maille::v1::{Party, TrafficSelector, WorkloadSummary, WorkloadsResponse};
 
 use super::resolve::workload_party;
-use super::view::{Visibility, matches_party};
-use controller_model::{Mesh, Name};
+use super::view::{SERVICE, Visibility, matches_party};
+use controller_model::{Mesh, Name, in_namespace};
 
-/// Lists the selected workloads, and the Services of the selector's namespace.
+/// Lists the selected workloads, and the Services with the selector's namespace and name.
 pub fn inventory(
     mesh: &Mesh,
     selector: &TrafficSelector,
     visibility: &Visibility,
 ) -> WorkloadsResponse {
-    let is_in_scope = |name: &&Name| {
-        (selector.namespace.is_empty() || selector.namespace == name.namespace)
-            && visibility.includes(&name.namespace)
+    let mut response = WorkloadsResponse {
+        workloads: summaries(mesh, selected_workloads(mesh, selector), visibility),
+        services: Vec::new(),
     };
-    let services = || mesh.services().iter().filter(|(name, _)| is_in_scope(name));
-    let mut selected_by: HashMap<Name, Vec<String>> = HashMap::new();
-    for (service, entry) in services() {
-        for name in mesh.select(&service.namespace, &entry.object.spec.selector) {
-            selected_by
-                .entry(name)
-                .or_default()
-                .push(service.name.clone());
+    for name in selected_services(mesh, selector) {
+        if visibility.includes(&name.namespace) {
+            response.services.push(name.to_string());
         }
     }
-    let names = mesh.instances().keys().chain(mesh.workloads().keys());
-    let names: BTreeSet<&Name> = names.filter(is_in_scope).collect();
-    let summaries = names.into_iter().filter_map(|name| {
-        let party =
-            Some(workload_party(mesh, name)).filter(|it| matches_party(mesh, selector, it))?;
-        Some(WorkloadSummary {
-            services: selected_by.remove(name).unwrap_or_default(),
-            ..summary(mesh, name, party)?
-        })
-    });
+    response
+}
+
+/// Lists the workloads of a namespace that have some labels.
+pub fn labelled_workloads(
+    mesh: &Mesh,
+    namespace: &str,
+    labels: &BTreeMap<String, String>,
+    visibility: &Visibility,
+) -> WorkloadsResponse {
     WorkloadsResponse {
-        workloads: summaries.collect(),
-        services: services().map(|(name, _)| name.to_string()).collect(),
+        workloads: summaries(mesh, mesh.select(namespace, labels), visibility),
+        services: Vec::new(),
+    }
+}
+
+fn summaries(
+    mesh: &Mesh,
+    names: impl IntoIterator<Item = Name>,
+    visibility: &Visibility,
+) -> Vec<WorkloadSummary> {
+    let mut found = Vec::new();
+    for name in names {
+        if visibility.includes(&name.namespace) {
+            found.extend(summary(mesh, &name, workload_party(mesh, &name)));
+        }
+    }
+    found
+}
+
+/// Returns the pods and the hosts' workloads that a selector matches.
+pub fn selected_workloads(mesh: &Mesh, selector: &TrafficSelector) -> BTreeSet<Name> {
+    let namespace = &selector.namespace;
+    let named = Name::new(namespace.as_str(), selector.name.as_str());
+    let mut candidates = BTreeSet::new();
+    if namespace.is_empty() {
+        let is_candidate = |name: &str| {
+            selector.name.is_empty() || selector.kind == SERVICE || name == selector.name
+        };
+        for (name, entry) in mesh.instances() {
+            let owner = entry.instance.owner.as_ref();
+            if is_candidate(&name.name) || owner.is_some_and(|owner| is_candidate(&owner.name)) {
+                candidates.insert(name.clone());
+            }
+        }
+        let hosts = mesh.workloads().keys();
+        candidates.extend(hosts.filter(|name| is_candidate(&name.name)).cloned());
+    } else if selector.name.is_empty() {
+        candidates.extend(in_namespace(mesh.instances(), namespace).map(|it| it.0.clone()));
+        candidates.extend(in_namespace(mesh.workloads(), namespace).map(|it| it.0.clone()));
+    } else if selector.kind == SERVICE {
+        if let Some(service) = mesh.service(&named) {
+            candidates.extend(mesh.select(namespace, &service.selector));
+        }
+    } else {
+        // An index of owners would cost memory for every pod, and this loop allocates nothing.
+        for (name, entry) in in_namespace(mesh.instances(), namespace) {
+            let owner = entry.instance.owner.as_ref();
+            if owner.is_some_and(|owner| owner.name == selector.name) {
+                candidates.insert(name.clone());
+            }
+        }
+        if mesh.instance(&named).is_some() || mesh.workload(&named).is_some() {
+            candidates.insert(named);
+        }
+    }
+    candidates.retain(|name| matches_party(mesh, selector, &workload_party(mesh, name)));
+    candidates
+}
+
+fn selected_services<'a>(mesh: &'a Mesh, selector: &TrafficSelector) -> Vec<&'a Name> {
+    let services = mesh.services();
+    match (selector.namespace.as_str(), selector.name.as_str()) {
+        ("", "") => services.keys().collect(),
+        ("", name) => services.keys().filter(|it| it.name == name).collect(),
+        (namespace, "") => in_namespace(services, namespace).map(|it| it.0).collect(),
+        (namespace, name) => {
+            let found = services.get_key_value(&Name::new(namespace, name));
+            found.into_iter().map(|it| it.0).collect()
+        }
     }
 }
 
@@ -60,11 +122,13 @@ fn summary(mesh: &Mesh, name: &Name, mut party: Party) -> Option<WorkloadSummary
             )
         }
     };
+    let labels = mesh.merged_labels(name);
+    let services = mesh.services_selecting(&name.namespace, &labels);
     Some(WorkloadSummary {
         party: Some(party),
         addresses,
         healthy,
-        labels: mesh.merged_labels(name),
-        services: Vec::new(),
+        services: services.into_iter().map(|it| it.name.clone()).collect(),
+        labels,
     })
 }

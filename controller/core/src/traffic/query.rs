@@ -9,9 +9,10 @@ use std::collections::HashMap;
 
 use tonic::Status;
 use xds_api::maille::v1::{Flow, TrafficRequest, TrafficStats};
-use xds_api::traffic::HISTORY_SECONDS;
+use xds_api::traffic::{HISTORY_SECONDS, MAX_SELECTORS};
 
 use super::history::{History, has_errors};
+use super::names::RequiredNames;
 use super::series::{Series, Share};
 use super::slot::{Millis, Slot};
 use super::table::Clock;
@@ -42,6 +43,10 @@ pub fn validate_request(mut request: TrafficRequest) -> Result<TrafficRequest, S
         let text = format!("the step is too short; use at least {shortest} s");
         return Err(Status::invalid_argument(text));
     }
+    if request.any_of.len() > MAX_SELECTORS {
+        let text = format!("`any_of` has too many selectors; use at most {MAX_SELECTORS}");
+        return Err(Status::invalid_argument(text));
+    }
     request.group_by.sort_unstable();
     request.group_by.dedup();
     Ok(request)
@@ -52,6 +57,7 @@ pub(super) struct Query<'a> {
     mesh: &'a Mesh,
     request: &'a TrafficRequest,
     access: &'a TrafficAccess,
+    required_names: RequiredNames,
     clock: Clock,
     /// The times of the timeline, oldest first, as Unix seconds and on the table's clock.
     points: Vec<(i64, Millis)>,
@@ -84,6 +90,7 @@ impl<'a> Query<'a> {
             mesh,
             request,
             access,
+            required_names: RequiredNames::new(mesh, request),
             clock,
             points: (0..count.unwrap_or(0)).rev().map(point).collect(),
         }
@@ -100,6 +107,9 @@ impl<'a> Query<'a> {
 
     /// Adds one workload's matching traffic to `totals`.
     pub(super) fn add(&self, history: &History, totals: &mut TrafficTotals) {
+        if !self.required_names.may_be_in(history.names()) {
+            return;
+        }
         let select = |(series, id, since)| Some((id, self.select(history, &series, since)?));
         let mut selected: HashMap<u32, Selected> = history.series().filter_map(select).collect();
         let window = history.window(self.length(), self.clock.interval, self.clock.now);
@@ -169,17 +179,18 @@ impl<'a> Query<'a> {
         errors_since: Option<Millis>,
     ) -> Option<Selected> {
         let (mesh, request) = (self.mesh, self.request);
-        let share = series.share(request.perspective(), &history.party)?;
+        let share = series.share(request.perspective(), history.party())?;
         let view = FlowView::new(
             &self.access.traffic,
-            &history.party,
+            history.party(),
             series.direction,
             &series.flow,
         )?;
         let is_either = |selector| view.is_from(mesh, selector) || view.is_to(mesh, selector);
         let is_match = request.from.iter().all(|from| view.is_from(mesh, from))
             && request.to.iter().all(|to| view.is_to(mesh, to))
-            && request.either.iter().all(is_either);
+            && request.either.iter().all(is_either)
+            && (request.any_of.is_empty() || request.any_of.iter().any(is_either));
         if !is_match {
             return None;
         }

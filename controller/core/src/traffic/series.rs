@@ -1,6 +1,7 @@
 //! The key under which a workload's traffic is stored, and how it loses detail when space is short.
 
 use super::resolve::is_foreign;
+use controller_model::heap::allocated;
 use prost::Message;
 use xds_api::maille::v1::traffic_request::Perspective;
 use xds_api::maille::v1::{self as api, Direction, Flow, Party};
@@ -141,8 +142,8 @@ impl EncodedSeries {
         }
     }
 
-    /// Estimates the memory of a series and its entry in a hash table that is half full.
-    pub(super) fn bytes(&self) -> usize {
-        size_of::<Self>() * 4 + self.flow.len()
+    /// Returns the memory of the flow.
+    pub(super) fn heap_bytes(&self) -> usize {
+        allocated(self.flow.len())
     }
 }

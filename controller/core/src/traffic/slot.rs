@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut};
+use controller_model::heap::allocated;
 use prost::Message;
 use xds_api::maille::v1::TrafficStats;
 
@@ -83,7 +84,8 @@ impl Slot {
         *self = Self::new(self.start, later.end, samples);
     }
 
-    pub(super) fn bytes(&self) -> usize {
-        size_of::<Self>() + self.encoded.len()
+    /// Returns the memory of the counts.
+    pub(super) fn heap_bytes(&self) -> usize {
+        allocated(self.encoded.len())
     }
 }

@@ -2,29 +2,31 @@
 //!
 //! Each history has its own lock, so a long query delays a report by microseconds.
 
-use parking_lot::{Mutex, MutexGuard};
-use std::cmp::Reverse;
-use std::collections::HashMap;
+mod metrics;
+mod sweep;
+
+pub(super) use metrics::TableMetrics;
+
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::Instant;
 use tonic::Status;
 use xds_api::maille::v1::Party;
 
 use super::history::Flows;
 use super::slot::Millis;
-use super::workload::{RECENT, WorkloadTraffic};
+use super::workload::WorkloadTraffic;
 use crate::util::clock;
-use crate::util::telemetry::Metrics;
 use controller_model::Name;
+use controller_model::heap::{allocated, arc_bytes, tree_entry_bytes};
+use sweep::MemoryLimit;
 
 /// Beyond this size, each recent history is limited to an equal share of it. Those below their
-/// share may still grow, so the table stays under twice the budget, unless
-/// [`MIN_SHARE_BYTES`] applies.
+/// share may still grow, so [`MemoryLimit`] allows twice as much.
 const BUDGET_BYTES: usize = 19 << 20;
 /// Each archive is limited to an equal share of this size. If they cannot shrink that far, those of
 /// departed workloads are evicted.
@@ -35,15 +37,8 @@ const MAX_ARCHIVE_BYTES: usize = 256 << 10;
 const MIN_SHARE_BYTES: usize = 16 << 10;
 /// Half of a mesh of 100,000 pods, with a margin. The load table has the same limit.
 const MAX_WORKLOADS: usize = 65_536;
-/// The workloads without a stream that keep their recent history. The oldest of any further ones
-/// are archived early, so that pod churn cannot fill the table.
-const MAX_DISCONNECTED: usize = 8_192;
 /// A proxy counts through an outage of the control plane, and then reports one long period.
 const MAX_PERIOD: Millis = 7 * 24 * 3_600_000;
-/// The time between searches for expired data.
-const SWEEP_INTERVAL: Millis = 10_000;
-/// A sweep locks the whole table, so it leaves data to its workload's next report for this long.
-const SWEEP_DELAY: Millis = 60_000;
 
 #[derive(Debug)]
 pub(super) struct TrafficTable {
@@ -52,18 +47,22 @@ pub(super) struct TrafficTable {
     workloads: Mutex<Workloads>,
     started: Instant,
     interval: Duration,
-    bytes: Gauge,
-    /// The part of `bytes` that the archives take.
+    /// The memory of this table. The gauges also count an earlier one that is still in use.
+    recent_bytes: AtomicI64,
     archive_bytes: AtomicI64,
-    folded: Counter,
+    metrics: TableMetrics,
 }
+
+type SharedHistory = Arc<Mutex<WorkloadTraffic>>;
 
 #[derive(Debug, Default)]
 struct Workloads {
-    histories: HashMap<Name, Arc<Mutex<WorkloadTraffic>>>,
+    /// A tree, because a hash table would keep the memory of its largest size.
+    histories: BTreeMap<Name, SharedHistory>,
     /// The number of those that had only an archive at the last sweep.
     departed: usize,
     last_sweep: Millis,
+    limit: MemoryLimit,
 }
 
 /// The times that a query needs.
@@ -76,36 +75,19 @@ pub(super) struct Clock {
     pub(super) interval: Millis,
 }
 
-/// The metrics that successive tables share.
-#[derive(Debug, Clone, Default)]
-pub(super) struct TableMetrics {
-    bytes: Gauge,
-    folded: Counter,
-}
-
-impl TableMetrics {
-    pub(super) fn register(metrics: &Metrics) -> Self {
-        let (bytes, folded) = (Gauge::default(), Counter::default());
-        metrics.register(|registry| {
-            let help = "Estimated memory of the traffic statistics";
-            registry.register("traffic_bytes", help, bytes.clone());
-            let help = "Reported flows that were merged with others because of a limit";
-            registry.register("traffic_flows_folded", help, folded.clone());
-        });
-        Self { bytes, folded }
-    }
-}
-
 impl TrafficTable {
     pub(super) fn new(interval: Duration, metrics: TableMetrics) -> Arc<Self> {
+        metrics
+            .limit_bytes
+            .set(MemoryLimit::default().bytes() as i64);
         Arc::new(Self {
             id: rand::random_range(1..=u64::MAX),
+            recent_bytes: AtomicI64::new(0),
             archive_bytes: AtomicI64::new(0),
             workloads: Mutex::default(),
             started: Instant::now(),
             interval,
-            bytes: metrics.bytes,
-            folded: metrics.folded,
+            metrics,
         })
     }
 
@@ -131,13 +113,19 @@ impl TrafficTable {
             departed,
             ..
         } = &mut *self.swept();
-        if histories.len() - *departed >= MAX_WORKLOADS && !histories.contains_key(workload) {
+        let is_new = !histories.contains_key(workload);
+        if is_new && histories.len() - *departed >= MAX_WORKLOADS {
             return Err(Status::resource_exhausted(format!(
                 "this controller has reached the limit of {MAX_WORKLOADS} reporting workloads; connect to another controller"
             )));
         }
         let history = histories.entry(workload.clone()).or_default().clone();
-        history.lock().own.recent.streams += 1;
+        self.change(&mut history.lock(), |traffic| {
+            if is_new {
+                *traffic = WorkloadTraffic::new(entry_bytes(workload));
+            }
+            traffic.own.recent.streams += 1;
+        });
         Ok(Reporter {
             table: self.clone(),
             history,
@@ -151,76 +139,51 @@ impl TrafficTable {
         }
     }
 
-    /// Locks the table, and first evicts expired data if that is due.
-    fn swept(&self) -> MutexGuard<'_, Workloads> {
-        let (mut workloads, now) = (self.workloads.lock(), millis(self.started.elapsed()));
-        if now - workloads.last_sweep >= SWEEP_INTERVAL {
-            workloads.last_sweep = now;
-            self.sweep(&mut workloads, now);
-        }
-        workloads
-    }
-
-    fn sweep(&self, workloads: &mut Workloads, now: Millis) {
-        let (_, archive_share) = workloads.shares();
-        let (mut departed, archived_until) = (Vec::new(), workloads.last_surplus_report());
-        for (name, history) in &workloads.histories {
-            let mut history = history.lock();
-            let is_surplus = history
-                .disconnected_since()
-                .is_some_and(|it| Some(it) <= archived_until);
-            let time = if is_surplus {
-                now + RECENT
-            } else {
-                now - SWEEP_DELAY
-            };
-            self.change(&mut history, |it| it.expire(time, archive_share));
-            if !history.is_active() {
-                departed.push((Reverse(history.last_archived()), name.clone()));
-            }
-        }
-        departed.sort_unstable();
-        let is_full = || self.archive_bytes.load(Relaxed) > ARCHIVE_BUDGET_BYTES as i64;
-        while let Some((_, name)) = departed.pop_if(|(last, _)| last.0.is_none() || is_full()) {
-            if let Some(history) = workloads.histories.remove(&name) {
-                self.change(&mut history.lock(), |it| *it = WorkloadTraffic::default());
-            }
-        }
-        workloads.departed = departed.len();
-    }
-
     /// Changes a history, and accounts for its memory.
     fn change(&self, history: &mut WorkloadTraffic, change: impl FnOnce(&mut WorkloadTraffic)) {
         let before = history.bytes();
         change(history);
         let after = history.bytes();
-        let [recent, archive] = [0, 1].map(|tier| after[tier] as i64 - before[tier] as i64);
-        self.bytes.inc_by(recent + archive);
+        self.add_bytes(
+            after.recent as i64 - before.recent as i64,
+            after.archive as i64 - before.archive as i64,
+        );
+    }
+
+    fn add_bytes(&self, recent: i64, archive: i64) {
+        self.recent_bytes.fetch_add(recent, Relaxed);
         self.archive_bytes.fetch_add(archive, Relaxed);
+        self.metrics.bytes.inc_by(recent + archive);
+        self.metrics.archive_bytes.inc_by(archive);
+    }
+
+    /// Returns the memory in use.
+    fn bytes(&self) -> usize {
+        let bytes = self.recent_bytes.load(Relaxed) + self.archive_bytes.load(Relaxed);
+        usize::try_from(bytes).unwrap_or(0)
     }
 
     fn is_full(&self) -> bool {
-        self.bytes.get() - self.archive_bytes.load(Relaxed) > BUDGET_BYTES as i64
+        self.recent_bytes.load(Relaxed) > BUDGET_BYTES as i64
     }
 }
 
 impl Drop for TrafficTable {
     fn drop(&mut self) {
-        let histories = self.workloads.get_mut().histories.values();
-        let bytes: usize = histories.flat_map(|it| it.lock().bytes()).sum();
-        self.bytes.dec_by(bytes as i64);
+        self.add_bytes(
+            -self.recent_bytes.load(Relaxed),
+            -self.archive_bytes.load(Relaxed),
+        );
     }
 }
 
-impl Workloads {
-    /// Returns the time of the newest last report among the workloads beyond [`MAX_DISCONNECTED`].
-    fn last_surplus_report(&self) -> Option<Millis> {
-        let histories = self.histories.values();
-        let mut times = Vec::from_iter(histories.filter_map(|it| it.lock().disconnected_since()));
-        let surplus = times.len().checked_sub(MAX_DISCONNECTED + 1)?;
-        Some(*times.select_nth_unstable(surplus).1)
-    }
+/// Returns the memory of a workload that has not reported yet.
+fn entry_bytes(workload: &Name) -> usize {
+    let name = allocated(workload.namespace.len()) + allocated(workload.name.len());
+    name + tree_entry_bytes::<(Name, SharedHistory)>() + arc_bytes::<Mutex<WorkloadTraffic>>()
+}
 
+impl Workloads {
     /// Returns the size of one workload's recent history in a full table, and that of its archive.
     fn shares(&self) -> (usize, usize) {
         let count = self.histories.len();
@@ -237,7 +200,7 @@ impl Workloads {
 #[derive(Debug)]
 pub struct Reporter {
     table: Arc<TrafficTable>,
-    history: Arc<Mutex<WorkloadTraffic>>,
+    history: SharedHistory,
 }
 
 impl Reporter {
@@ -281,6 +244,7 @@ impl Reporter {
         let now = millis(table.started.elapsed());
         table.change(&mut history, |history| {
             history.expire(now, archive_share);
+            let is_folded = history.is_folded(now);
             // A copy is rarely read, so it gets less.
             let (tiers, share) = match holders {
                 Some(holders) => (history.copy_of(holders), share / 2),
@@ -290,18 +254,19 @@ impl Reporter {
             if is_full {
                 tiers.recent.shrink(share, now);
             }
-            let has_capacity = !is_full || tiers.recent.bytes() <= share;
+            let has_capacity = !is_folded && (!is_full || tiers.recent.bytes() <= share);
             let end = now - millis(age).min(MAX_PERIOD);
             let start = end - millis(period).min(MAX_PERIOD);
             let folded = tiers.recent.record(flows, (start, end), has_capacity);
-            table.folded.inc_by(folded);
+            table.metrics.folded.inc_by(folded);
         });
     }
 }
 
 impl Drop for Reporter {
     fn drop(&mut self) {
-        self.history.lock().own.recent.streams -= 1;
+        let close = |traffic: &mut WorkloadTraffic| traffic.own.recent.streams -= 1;
+        self.table.change(&mut self.history.lock(), close);
     }
 }
 
@@ -315,6 +280,7 @@ mod tests {
 
     use xds_api::maille::v1::{Direction, Flow, Mesh, TrafficStats};
 
+    use super::sweep::MAX_DISCONNECTED;
     use super::*;
     use crate::traffic::Series;
 
@@ -369,8 +335,32 @@ mod tests {
             .for_each(|it| report(it, Mesh::Native, 0..15));
         assert!(table.is_full());
         report(&reporters[0], Mesh::Native, 15..20);
-        assert_eq!(table.folded.get(), 0);
+        assert_eq!(table.metrics.folded.get(), 0);
         report(&reporters[1], Mesh::None, 15..20);
-        assert_eq!(table.folded.get(), 5);
+        assert_eq!(table.metrics.folded.get(), 5);
+    }
+
+    /// Returns the number of requests in the recent histories.
+    fn recent_requests(table: &TrafficTable) -> u64 {
+        let mut requests = 0;
+        table.for_each(|traffic| {
+            let samples = traffic.own.recent.slots().flat_map(|slot| slot.samples());
+            requests += samples.map(|(_, stats)| stats.requests).sum::<u64>();
+        });
+        requests
+    }
+
+    #[test]
+    fn at_the_memory_limit_connected_workloads_lose_details_but_no_counts() {
+        let table = TrafficTable::new(INTERVAL, TableMetrics::default());
+        let reporters = Vec::from_iter((0..1_100).map(|number| open(&table, number)));
+        for reporter in &reporters {
+            report(reporter, Mesh::Native, 0..200);
+            assert!(table.metrics.bytes.get() <= table.metrics.limit_bytes.get());
+        }
+        let is_folded = |reporter: &&Reporter| reporter.history.lock().is_folded(0);
+        let folded = reporters.iter().filter(is_folded).count();
+        assert!((1..550).contains(&folded), "{folded}");
+        assert_eq!(recent_requests(&table), 1_100 * 200);
     }
 }

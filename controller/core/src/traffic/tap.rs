@@ -1,23 +1,25 @@
 //! The taps that run on this controller's proxies. A proxy filters by what it knows, and the
 //! controller applies the selectors, which need the names of peers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll};
 
-use futures_util::Stream;
-use tokio::sync::{mpsc, watch};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{Stream, StreamExt};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, mpsc};
 use tonic::Status;
 use xds_api::maille::v1::{
     Direction, Flow, Party, ProxyTap, TapReport, TapRequest, TapResponse, TrafficSelector,
 };
 use xds_api::traffic::MAX_TAP_EVENTS_PER_SECOND;
 
-use super::inventory::inventory;
+use super::inventory::{inventory, selected_workloads};
 use super::view::{FlowView, SERVICE, Visibility, matches_party};
-use controller_model::Mesh;
+use controller_model::{Mesh, Name};
 
 /// Concurrent taps, each of which may slow every request of its proxies a little.
 const MAX_TAPS: usize = 16;
@@ -56,16 +58,47 @@ pub fn validate_tap(mut request: TapRequest) -> Result<TapRequest, Status> {
     Ok(request)
 }
 
+/// A workload, and a number that tells its streams apart.
+type WatchKey = (Name, u64);
+
 /// The running taps. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(super) struct TapRegistry {
-    sessions: watch::Sender<Vec<Arc<TapSession>>>,
+    sessions: Arc<Mutex<Vec<Arc<TapSession>>>>,
+    watches: Arc<Mutex<BTreeMap<WatchKey, Arc<Notify>>>>,
+    /// Numbers both taps and watches.
     last_id: Arc<AtomicU64>,
 }
 
 impl TapRegistry {
-    pub(super) fn subscribe(&self) -> watch::Receiver<Vec<Arc<TapSession>>> {
-        self.sessions.subscribe()
+    pub(super) fn watch(&self, workload: &Name) -> TapWatch {
+        let key = (workload.clone(), self.last_id.fetch_add(1, Relaxed));
+        let started = Arc::new(Notify::new());
+        self.watches.lock().insert(key.clone(), started.clone());
+        TapWatch {
+            registry: self.clone(),
+            key,
+            started,
+            running: Vec::new(),
+        }
+    }
+
+    /// Wakes the watches that a new tap may target, so that the others cost nothing.
+    fn notify(&self, mesh: &Mesh, target: Option<&TrafficSelector>) {
+        let Some(target) = target.filter(|it| !it.namespace.is_empty() && !it.name.is_empty())
+        else {
+            self.watches.lock().values().for_each(|it| it.notify_one());
+            return;
+        };
+        let mut workloads = selected_workloads(mesh, target);
+        // A client need not be registered.
+        workloads.insert(Name::new(target.namespace.as_str(), target.name.as_str()));
+        let watches = self.watches.lock();
+        for workload in workloads {
+            for (_, started) in watches.range((workload.clone(), 0)..=(workload, u64::MAX)) {
+                started.notify_one();
+            }
+        }
     }
 
     pub(super) fn start(
@@ -85,20 +118,55 @@ impl TapRegistry {
             dropped: AtomicU64::new(0),
             attached: AtomicU32::new(0),
         });
-        let is_added = self.sessions.send_if_modified(|sessions| {
-            let has_capacity = sessions.len() < MAX_TAPS;
-            sessions.extend(has_capacity.then(|| session.clone()));
-            has_capacity
-        });
-        if !is_added {
+        let mut sessions = self.sessions.lock();
+        if sessions.len() >= MAX_TAPS {
             let text = format!("{MAX_TAPS} taps are already running; stop one, or try again later");
             return Err(Status::resource_exhausted(text));
         }
+        sessions.push(session.clone());
+        drop(sessions);
+        self.notify(mesh, session.request.target.as_ref());
         Ok(TapStream {
             registry: self.clone(),
             session,
             receiver,
         })
+    }
+}
+
+/// The taps of one reporting stream.
+#[derive(Debug)]
+pub struct TapWatch {
+    registry: TapRegistry,
+    key: WatchKey,
+    started: Arc<Notify>,
+    running: Vec<Arc<TapSession>>,
+}
+
+impl TapWatch {
+    /// Selects the taps that target the stream's workload now, and returns them.
+    pub fn refresh(&mut self, mesh: &Mesh, workload: &Party) -> &[Arc<TapSession>] {
+        self.running.clone_from(&self.registry.sessions.lock());
+        self.running.retain(|it| it.targets(mesh, workload));
+        &self.running
+    }
+
+    /// Waits until a tap may have started, or a selected one has stopped. Cancel safe.
+    pub async fn changed(&self) {
+        let mut stopped = FuturesUnordered::new();
+        for session in &self.running {
+            stopped.push(session.sender.closed());
+        }
+        tokio::select! {
+            () = self.started.notified() => {}
+            Some(()) = stopped.next() => {}
+        }
+    }
+}
+
+impl Drop for TapWatch {
+    fn drop(&mut self) {
+        self.registry.watches.lock().remove(&self.key);
     }
 }
 
@@ -120,7 +188,7 @@ impl TapSession {
     }
 
     /// Returns whether the tap runs on the proxy of `workload`.
-    pub fn targets(&self, mesh: &Mesh, workload: &Party) -> bool {
+    fn targets(&self, mesh: &Mesh, workload: &Party) -> bool {
         let mut target = self.request.target.iter();
         self.visibility.includes(&workload.namespace)
             && target.all(|target| matches_party(mesh, target, workload))
@@ -206,9 +274,8 @@ impl Stream for TapStream {
 impl Drop for TapStream {
     fn drop(&mut self) {
         let is_other = |other: &Arc<TapSession>| !Arc::ptr_eq(other, &self.session);
-        self.registry
-            .sessions
-            .send_modify(|all| all.retain(is_other));
+        // The receiver is dropped next, which wakes the watches that have selected the tap.
+        self.registry.sessions.lock().retain(is_other);
     }
 }
 

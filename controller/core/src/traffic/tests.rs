@@ -70,7 +70,8 @@ fn requests(requests: u64) -> TrafficStats {
 /// Returns the history of a connected workload that has not reported yet.
 fn connected(party: Party) -> History {
     let mut history = History::default();
-    (history.party, history.streams) = (party, 1);
+    history.set_party(party);
+    history.streams = 1;
     history
 }
 

@@ -10,6 +10,7 @@ use xds_api::traffic::{HISTORY_SECONDS, WINDOW_SECONDS};
 use super::history::{Flows, History};
 use super::series::Fold;
 use super::slot::Millis;
+use controller_model::heap::allocated;
 
 /// How long reports keep every detail.
 pub(super) const RECENT: Millis = *WINDOW_SECONDS.end() as Millis * 1_000;
@@ -22,6 +23,23 @@ pub(super) struct WorkloadTraffic {
     pub(super) own: Tiers,
     /// Oldest first, each with the tables that received its periods earlier.
     copies: VecDeque<(Vec<u64>, Tiers)>,
+    /// The memory of the workload's entry in the table.
+    entry_bytes: usize,
+    /// When the table's limit last cost the stored series a detail.
+    folded_at: Option<Millis>,
+}
+
+/// The memory of a workload, by the budget that it counts against.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct WorkloadBytes {
+    pub(super) recent: usize,
+    pub(super) archive: usize,
+}
+
+impl WorkloadBytes {
+    pub(super) fn total(self) -> usize {
+        self.recent + self.archive
+    }
 }
 
 /// A history, and the archive into which its periods expire.
@@ -43,9 +61,10 @@ impl Default for Tiers {
 impl Tiers {
     pub(super) fn set_party(&mut self, party: Party) {
         // A deleted pod's last report must not erase its owner.
-        if party != self.recent.party && (party.mesh != 0 || self.recent.party.mesh == 0) {
-            self.archive.party.clone_from(&party);
-            self.recent.party = party;
+        let known = self.recent.party();
+        if party != *known && (party.mesh != 0 || known.mesh == 0) {
+            self.archive.set_party(party.clone());
+            self.recent.set_party(party);
         }
     }
 
@@ -72,6 +91,14 @@ fn coarsen(mut flows: Flows) -> Flows {
 }
 
 impl WorkloadTraffic {
+    /// Creates the histories of a workload whose entry in the table takes `entry_bytes`.
+    pub(super) fn new(entry_bytes: usize) -> Self {
+        Self {
+            entry_bytes,
+            ..Self::default()
+        }
+    }
+
     /// Returns the place for copies of the periods that `holders` have received.
     pub(super) fn copy_of(&mut self, holders: Vec<u64>) -> &mut Tiers {
         let index = self.copies.iter().position(|(known, _)| *known == holders);
@@ -119,13 +146,69 @@ impl WorkloadTraffic {
         !self.copies.is_empty()
     }
 
-    /// Estimates the memory of the recent histories, and that of the archives.
-    pub(super) fn bytes(&self) -> [usize; 2] {
-        let recent = self.tiers().map(|it| it.recent.bytes());
-        // An archive may be all that keeps its entry in the table.
-        let archives = self.tiers().filter(|it| !it.archive.is_unused());
-        let archives = archives.map(|it| it.archive.bytes() + 2 * size_of::<Tiers>());
-        [recent.sum(), archives.sum()]
+    /// Merges the slots of each history, in proportion, until the workload takes about `bytes`.
+    pub(super) fn shrink(&mut self, bytes: usize, now: Millis) {
+        let fixed = self.fixed_bytes();
+        let allowed = bytes.saturating_sub(fixed);
+        let used = (self.bytes().total() - fixed).max(1);
+        for history in self.histories_mut() {
+            history.shrink(history.bytes() * allowed / used, now);
+        }
+    }
+
+    /// Drops a detail of all stored series. Returns the number of those that merged with another.
+    pub(super) fn fold(&mut self, step: Fold, now: Millis) -> u64 {
+        let before = self.bytes().total();
+        let histories = self.histories_mut();
+        let merged = histories.map(|history| history.fold_stored(step)).sum();
+        if self.bytes().total() < before {
+            self.folded_at = Some(now);
+        }
+        merged
+    }
+
+    /// Returns whether new series must wait, because they would only be folded again.
+    pub(super) fn is_folded(&self, now: Millis) -> bool {
+        self.folded_at.is_some_and(|time| now - time < RECENT)
+    }
+
+    /// Drops all counts.
+    pub(super) fn clear(&mut self) {
+        self.copies = VecDeque::new();
+        self.histories_mut().for_each(History::clear);
+    }
+
+    /// Returns the memory in use.
+    pub(super) fn bytes(&self) -> WorkloadBytes {
+        let mut bytes = WorkloadBytes {
+            recent: self.tiers().map(|tiers| tiers.recent.bytes()).sum(),
+            archive: self.tiers().map(|tiers| tiers.archive.bytes()).sum(),
+        };
+        // Only its archive keeps a departed workload in the table.
+        if self.is_active() {
+            bytes.recent += self.fixed_bytes();
+        } else {
+            bytes.archive += self.fixed_bytes();
+        }
+        bytes
+    }
+
+    /// Returns the memory that does not depend on the traffic. With one flow, that is most of it.
+    fn fixed_bytes(&self) -> usize {
+        let mut bytes = self.entry_bytes;
+        bytes += allocated(self.copies.capacity() * size_of::<(Vec<u64>, Tiers)>());
+        for (holders, _) in &self.copies {
+            bytes += allocated(holders.capacity() * size_of::<u64>());
+        }
+        for tiers in self.tiers() {
+            bytes += tiers.recent.party_bytes() + tiers.archive.party_bytes();
+        }
+        bytes
+    }
+
+    /// Returns whether the workload has a reporting stream.
+    pub(super) fn is_connected(&self) -> bool {
+        self.own.recent.streams > 0
     }
 
     /// Returns whether the workload is connected, or has recent traffic.
@@ -135,8 +218,10 @@ impl WorkloadTraffic {
 
     /// Returns the end of the last recent period, if the workload has one but no stream.
     pub(super) fn disconnected_since(&self) -> Option<Millis> {
-        let disconnected = self.tiers().filter(|_| self.own.recent.streams == 0);
-        let last_slots = disconnected.filter_map(|it| it.recent.slots().last());
+        if self.is_connected() {
+            return None;
+        }
+        let last_slots = self.tiers().filter_map(|it| it.recent.slots().last());
         last_slots.map(|slot| slot.end).max()
     }
 
@@ -148,5 +233,11 @@ impl WorkloadTraffic {
 
     fn tiers(&self) -> impl Iterator<Item = &Tiers> {
         self.copies.iter().map(|(_, copy)| copy).chain([&self.own])
+    }
+
+    fn histories_mut(&mut self) -> impl Iterator<Item = &mut History> {
+        let copies = self.copies.iter_mut().map(|(_, copy)| copy);
+        let tiers = copies.chain([&mut self.own]);
+        tiers.flat_map(|tiers| [&mut tiers.recent, &mut tiers.archive])
     }
 }

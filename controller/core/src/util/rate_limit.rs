@@ -11,6 +11,7 @@ use prometheus_client::metrics::counter::Counter;
 use tonic::Status;
 use tracing::warn;
 
+use crate::util::prune::prune_before_growth;
 use crate::util::telemetry::Metrics;
 
 pub use token_bucket::{Rate, TokenBucket};
@@ -81,11 +82,11 @@ impl RateLimiter {
     ) -> Result<(), RateLimited> {
         let rate = Rate::new(self.burst, interval);
         let mut callers = self.callers();
-        if callers.len() >= MAX_CALLERS {
-            callers.retain(|_, bucket| !bucket.tokens.is_full(rate, now));
-            if callers.len() > MAX_CALLERS / 2 {
-                callers.clear();
-            }
+        let is_at_limit = callers.len() >= MAX_CALLERS;
+        let is_live = |bucket: &mut CallerBucket| !bucket.tokens.is_full(rate, now);
+        prune_before_growth(&mut callers, MAX_CALLERS, is_live);
+        if is_at_limit && callers.len() > MAX_CALLERS / 2 {
+            callers.clear();
         }
         let bucket = callers.entry(who.to_owned()).or_default();
         if bucket.tokens.is_full(rate, now) {

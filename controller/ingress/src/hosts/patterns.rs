@@ -76,9 +76,8 @@ impl Merger<'_> {
                 .then_some("it would be a prefix");
         }
         let namespace = &self.members[owner].source.namespace;
-        let members = self.members.iter();
-        let mut own = members
-            .filter(|it| it.source.namespace == *namespace && it.source.rules.contains_key(host));
+        let members = self.members_of(host);
+        let mut own = members.filter(|it| it.source.namespace == *namespace);
         let is_foreign = !is_needed
             && own
                 .clone()
@@ -153,11 +152,16 @@ impl Merger<'_> {
         }
     }
 
+    /// Returns the Ingresses that have a rule for a host, oldest first.
+    fn members_of(&self, host: &str) -> impl Iterator<Item = &Member<'_>> + Clone {
+        let indexes = self.context.ingresses_of(host).iter();
+        indexes.map(|index| &self.members[*index])
+    }
+
     /// Returns whether an exact path is yet to be added to a host.
     fn has_exact_path(&self, host: &str, text: &str) -> bool {
         let primaries = self
-            .members
-            .iter()
+            .members_of(host)
             .filter(|it| it.settings.canary.is_none());
         let mut paths = primaries
             .filter_map(|it| it.source.rules.get(host))

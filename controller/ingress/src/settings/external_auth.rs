@@ -155,10 +155,7 @@ fn options(reader: &mut Annotations<'_>) -> Value {
 /// name, which the cluster's DNS resolves.
 fn names_service(url: &Url, context: &Context<'_>) -> bool {
     let host = url.host.as_deref().unwrap_or_default();
-    let is_unclaimed = context
-        .sources
-        .iter()
-        .all(|it| !it.rules.contains_key(host));
+    let is_unclaimed = context.ingresses_of(host).is_empty();
     let is_plaintext = url.scheme == Some("http");
     match url.service() {
         Some(service) => {

@@ -14,6 +14,7 @@ use kube::{Api, Client};
 use tokio::sync::Semaphore;
 
 use controller_core::security::peer_ca::{AccessRequest, K8sRbac, K8sUser};
+use controller_core::util::prune::prune_before_growth;
 use controller_core::util::telemetry::error_chain;
 
 /// The API group of all reviewed resources.
@@ -56,9 +57,8 @@ impl AccessReviewer {
 
     fn insert(&self, key: (Arc<K8sUser>, AccessRequest), allowed: bool) {
         let mut cache = self.cache.lock();
-        if cache.len() >= CACHE_CAPACITY {
-            cache.retain(|_, (_, cached_at)| cached_at.elapsed() < CACHE_TTL);
-        }
+        let is_live = |(_, cached_at): &mut (bool, Instant)| cached_at.elapsed() < CACHE_TTL;
+        prune_before_growth(&mut cache, CACHE_CAPACITY, is_live);
         if cache.len() < CACHE_CAPACITY {
             cache.insert(key, (allowed, Instant::now()));
         }

@@ -40,6 +40,9 @@ impl NetworkPolicies {
         let (policies, prefix) = (self.0.snapshot(), format!("{namespace}/"));
         let policies = policies.range(prefix.clone()..);
         let policies = policies.take_while(|(key, _)| key.starts_with(&prefix));
+        // Converting a policy costs far more than comparing its labels.
+        let policies =
+            policies.filter(|(_, policy)| may_select(policy, &pod["metadata"]["labels"]));
         let policies: Vec<Value> = policies.map(|(_, policy)| json!(**policy)).collect();
         if policies.is_empty() {
             return None;
@@ -51,4 +54,12 @@ impl NetworkPolicies {
         let redirected = redirected.filter(|_| mesh.mtls_port() >= MtlsPort::PreferApplication);
         CutOff::find(&policies, &pod, redirected)
     }
+}
+
+/// Returns whether a pod's labels include the `matchLabels` of a policy.
+fn may_select(policy: &NetworkPolicy, labels: &Value) -> bool {
+    let selector = policy.spec.as_ref().and_then(|it| it.pod_selector.as_ref());
+    let required = selector.and_then(|it| it.match_labels.as_ref());
+    let mut required = required.into_iter().flatten();
+    required.all(|(key, value)| labels[key].as_str() == Some(value))
 }

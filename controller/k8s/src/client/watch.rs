@@ -25,14 +25,17 @@ const RELIST_INTERVAL: RangeInclusive<Duration> =
 
 /// Duration of one watch request; the next resumes where it ended. Bounds how long a dead API
 /// server, which looks like an idle one, can hide changes.
-const WATCH_TIMEOUT_SECS: u32 = 30;
+pub(crate) const WATCH_TIMEOUT_SECS: u32 = 30;
 
 /// A kind that has its own watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum WatchedKind {
     Namespaces,
     Objects(Kind),
+    /// Only the list of pods.
     Pods,
+    /// The watch of pods, which runs beside their list.
+    PodChanges,
     /// Manually managed EndpointSlices. The mesh treats their endpoints as pods without a sidecar.
     Slices,
     /// Not committed. Nodes determine the locality of their pods.
@@ -50,7 +53,7 @@ impl WatchedKind {
         match self {
             Self::Namespaces => "namespaces",
             Self::Objects(kind) => kind.plural(),
-            Self::Pods => "pods",
+            Self::Pods | Self::PodChanges => "pods",
             Self::Slices => "endpointslices",
             Self::Nodes => "nodes",
             Self::Grants => "referencegrants",

@@ -1,7 +1,9 @@
 //! The other routes that compete with Ingresses for a host. Pure.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use k8s_openapi::api::networking::v1::Ingress;
-use serde_json::{Value, json};
+use serde_json::Value;
 use xds_api::gateway::{ANY_HOST, shard_of};
 
 use super::changes::is_generated;
@@ -59,14 +61,19 @@ pub(super) fn written_by_users(
     routes.filter_map(describe).collect()
 }
 
-/// Describes an Ingress of any class, if it has a rule for a hostname.
-pub(super) fn with_host(ingress: &Ingress, hostname: &str) -> Option<OtherRoute> {
-    let mut rules = ingress.spec.as_ref()?.rules.iter().flatten();
-    let has_host = rules.any(|rule| rule.host.as_deref().unwrap_or_default() == hostname);
-    has_host.then(|| OtherRoute {
-        manifest: json!(ingress),
-        has_policies: false,
-    })
+/// Indexes Ingresses of any class by the hosts of their rules.
+pub(super) fn by_host<'a>(
+    ingresses: impl Iterator<Item = &'a Ingress>,
+) -> BTreeMap<&'a str, Vec<&'a Ingress>> {
+    let mut index = BTreeMap::<&str, Vec<&Ingress>>::new();
+    for ingress in ingresses {
+        let rules = ingress.spec.iter().flat_map(|it| it.rules.iter().flatten());
+        let hosts = rules.map(|rule| rule.host.as_deref().unwrap_or_default());
+        for host in BTreeSet::from_iter(hosts) {
+            index.entry(host).or_default().push(ingress);
+        }
+    }
+    index
 }
 
 /// Returns whether a route may get requests for one of the hosts of an Ingress.

@@ -22,7 +22,7 @@ use controller_model::kinds::gateway::parameters::{ExternalTrafficPolicy, Gatewa
 use controller_model::manifest::value::read_generated;
 use controller_model::policies::displacement::claims::NEWEST;
 use controller_model::upgrade::BALANCING_LEVEL;
-use controller_model::{AnyObject, Kind, Mesh, Name, ObjectKey, State, in_namespace};
+use controller_model::{AnyObject, Kind, Mesh, Name, ObjectKey, State};
 
 /// The Ingresses of Maille's classes.
 #[derive(Debug, Default)]
@@ -86,7 +86,7 @@ impl Planner {
         let classes: Vec<&Value> = classes.iter().collect();
         let environment = MeshEnvironment {
             state,
-            ingresses,
+            by_host: host_routes::by_host(ingresses.values().map(|it| &**it)),
             polled,
             gateways: RefCell::new(Resolver::new(state.mesh())),
             wanted: RefCell::default(),
@@ -218,8 +218,8 @@ fn drop_duplicates(plan: &mut Plan) {
 
 struct MeshEnvironment<'a> {
     state: &'a State,
-    /// Those of all classes.
-    ingresses: &'a CachedObjects<Ingress>,
+    /// The Ingresses of all classes.
+    by_host: BTreeMap<&'a str, Vec<&'a Ingress>>,
     polled: &'a PolledObjects,
     gateways: RefCell<Resolver<'a>>,
     /// The objects that have been looked up in `polled`.
@@ -332,14 +332,10 @@ impl Environment for MeshEnvironment<'_> {
         let Some(service) = mesh.service(&Name::new(namespace, name)) else {
             return ServiceLookup::Missing;
         };
-        let mut policies = in_namespace(mesh.traffic_policies(), namespace);
-        let has_traffic_policy = policies.any(|(policy, entry)| {
-            let source = || {
-                self.state
-                    .observed()
-                    .get(&ObjectKey::new(Kind::TrafficPolicy, policy.clone()))
-            };
-            entry.object.spec.target_ref.name == name && !source().is_some_and(is_generated)
+        let target = ObjectKey::new(Kind::Service, Name::new(namespace, name));
+        let has_traffic_policy = mesh.policies_targeting(&target).into_iter().any(|policy| {
+            let source = self.state.observed().get(policy);
+            policy.kind() == Kind::TrafficPolicy && !source.is_some_and(is_generated)
         });
         ServiceLookup::Found {
             ports: service
@@ -375,8 +371,12 @@ impl Environment for MeshEnvironment<'_> {
         let gateway = self.gateway(&Name::new(namespace, name));
         let routes = gateway.map(|it| host_routes::written_by_users(self.state, &it, hostname));
         let mut routes = routes.unwrap_or_default();
-        let ingresses = self.ingresses.values();
-        routes.extend(ingresses.filter_map(|it| host_routes::with_host(it, hostname)));
+        for ingress in self.by_host.get(hostname).into_iter().flatten() {
+            routes.push(OtherRoute {
+                manifest: json!(ingress),
+                has_policies: false,
+            });
+        }
         routes
     }
 

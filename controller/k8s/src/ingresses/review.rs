@@ -1,5 +1,6 @@
 //! Predicts the verdicts that a new or changed Ingress causes, for the warnings of `kubectl apply`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
@@ -9,11 +10,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::ingress_key;
+use super::neighbours::IngressNeighbours;
 use super::plan::{Plan, PlannedIngress, Planner};
 use super::polled::{self, PolledObjects};
 use crate::client::cache::CachedObjects;
 use crate::client::timeout::with_request_timeout;
 use controller_core::util::analysis;
+use controller_core::util::supervise::Stage;
 use controller_core::util::telemetry::error_chain;
 use controller_ingress::{Severity, class_of};
 use controller_model::State;
@@ -25,6 +28,7 @@ const MAX_WARNINGS: usize = 8;
 #[derive(Clone)]
 pub struct IngressReviewer {
     client: Client,
+    neighbours: Arc<IngressNeighbours>,
 }
 
 impl std::fmt::Debug for IngressReviewer {
@@ -34,15 +38,16 @@ impl std::fmt::Debug for IngressReviewer {
 }
 
 impl IngressReviewer {
-    pub fn new(client: &Client) -> Self {
+    pub fn new(stage: &Stage, client: &Client) -> Self {
         Self {
+            neighbours: Arc::new(IngressNeighbours::new(stage, client.clone())),
             client: with_request_timeout(client),
         }
     }
 
     /// Returns the refusals and differences of an Ingress, and the others that it gets refused.
     pub async fn warnings(&self, object: &Value, state: Arc<State>) -> Vec<String> {
-        let outcome = review(&self.client, object, state).await;
+        let outcome = review(&self.client, &self.neighbours, object, state).await;
         let mut warnings = outcome.unwrap_or_else(|error| {
             vec![format!(
                 "Maille cannot check this Ingress: {error}; run `maille migrate ingress`"
@@ -53,7 +58,12 @@ impl IngressReviewer {
     }
 }
 
-async fn review(client: &Client, object: &Value, state: Arc<State>) -> Result<Vec<String>, String> {
+async fn review(
+    client: &Client,
+    neighbours: &IngressNeighbours,
+    object: &Value,
+    state: Arc<State>,
+) -> Result<Vec<String>, String> {
     // Any replica gets the request, and only the leader watches these. The API server answers
     // such a list from its cache.
     let cached = ListParams::default().match_any();
@@ -65,11 +75,9 @@ async fn review(client: &Client, object: &Value, state: Arc<State>) -> Result<Ve
     }
     let ingress = Ingress::deserialize(object).map_err(|error| error.to_string())?;
     let key = ingress_key(&ingress).unwrap_or_default();
-    let stored = Api::<Ingress>::all(client.clone()).list(&cached).await;
-    let stored = stored.map_err(|error| error_chain(&error))?.into_iter();
-    let before: CachedObjects<Ingress> = stored
-        .filter_map(|it| Some((ingress_key(&it)?, Arc::new(it))))
-        .collect();
+    let before = neighbours
+        .find(key.clone(), object.clone(), manifests)
+        .await?;
     let mut after = before.clone();
     after.insert(key.clone(), Arc::new(ingress));
     let classes: CachedObjects<IngressClass> = classes
@@ -94,8 +102,8 @@ async fn review(client: &Client, object: &Value, state: Arc<State>) -> Result<Ve
     let refused = Vec::from_iter(refused(&changed).filter(|it| !is_own(it)));
     if !refused.is_empty() {
         let current = plan(before, fetched).await?;
-        let is_new =
-            |it: &&PlannedIngress| self::refused(&current).all(|old| old.ingress != it.ingress);
+        let known = BTreeSet::from_iter(self::refused(&current).map(|it| ingress_key(&it.ingress)));
+        let is_new = |it: &&PlannedIngress| !known.contains(&ingress_key(&it.ingress));
         let names = refused
             .into_iter()
             .filter(is_new)

@@ -365,8 +365,8 @@ fn too_new_object_is_rejected_until_the_feature_level_rises() {
         manager: String::new(),
     }));
     let entry = ResourceEntry {
-        types,
-        metadata,
+        api_version: types.map(|types| types.api_version),
+        metadata: metadata.into(),
         data: CompactJson::new(&data),
         has_gateways: false,
         outcome: ParseOutcome::Accepted(json.into()),

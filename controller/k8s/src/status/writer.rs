@@ -23,7 +23,9 @@ use crate::client::timeout::with_request_timeout;
 use crate::client::watch::{WatchedKind, api_resource};
 use crate::excluded::ExcludedNamespaces;
 use crate::gateways::deployed::DeployedGateways;
+use crate::sync::compact::CompactJson;
 use crate::sync::resource_index::{ResourceEntries, ResourceEntry};
+use crate::sync::resource_metadata::k8s_namespace;
 use controller_capabilities::{Audience, LimitedProxies};
 use controller_core::util::analysis::{self, AnalysisError};
 use controller_core::util::backlog::BACKLOG;
@@ -61,8 +63,8 @@ pub trait AckSource: std::fmt::Debug + Send + Sync {
     }
 }
 
-/// A resource and its desired status.
-type StatusUpdate = (ObjectKey, Arc<ResourceEntry>, Value);
+/// A resource and its desired status. One round may have an update for every resource.
+type StatusUpdate = (ObjectKey, Arc<ResourceEntry>, CompactJson);
 
 /// Writes that had no effect, by resource version: another controller owns conditions in the
 /// status, or the API server rejected it (`None`). Retrying before the object changes would loop
@@ -208,7 +210,9 @@ impl StatusWriter {
         updates.retain(|(key, _, status)| {
             let no_op = no_ops.get(key);
             no_op.is_none_or(|(_, written)| {
-                written.as_ref().is_some_and(|written| written != status)
+                written
+                    .as_ref()
+                    .is_some_and(|written| *written != status.to_value())
             })
         });
         let writes = updates.into_iter().map(|update| self.write(update));
@@ -231,19 +235,20 @@ impl StatusWriter {
     /// route's list of parents as atomic, and other controllers write to it too.
     async fn write(&self, (key, entry, status): StatusUpdate) -> PatchResult {
         let kind = key.kind();
-        let types = entry.types.as_ref();
-        let version = types.map_or(kind.api_version(), |types| &types.api_version);
+        let status = status.to_value();
+        let version = entry.api_version.as_deref().unwrap_or(kind.api_version());
+        let namespace = k8s_namespace(&key);
         let resource = api_resource(WatchedKind::Objects(kind), version);
-        let objects: Api<DynamicObject> = match (kind, &entry.metadata.namespace) {
-            (Kind::MeshSettings, _) | (_, None) => Api::all_with(self.client.clone(), &resource),
-            (_, Some(namespace)) => Api::namespaced_with(self.client.clone(), namespace, &resource),
+        let objects: Api<DynamicObject> = match namespace {
+            None => Api::all_with(self.client.clone(), &resource),
+            Some(namespace) => Api::namespaced_with(self.client.clone(), namespace, &resource),
         };
         let patch = json!({
             "apiVersion": resource.api_version,
             "kind": resource.kind,
             "metadata": {
-                "name": entry.metadata.name,
-                "namespace": entry.metadata.namespace,
+                "name": key.name.name,
+                "namespace": namespace,
                 "resourceVersion": entry.metadata.resource_version,
             },
             "status": status,
@@ -307,7 +312,7 @@ fn status_updates(
     let updates = keys.iter().filter_map(|key| {
         let entry = queue.entries.get(key)?;
         let status = desired_status(key, entry, &context)?;
-        Some((key.clone(), Arc::clone(entry), status))
+        Some((key.clone(), Arc::clone(entry), CompactJson::new(&status)))
     });
     updates.collect()
 }

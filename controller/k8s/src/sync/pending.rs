@@ -1,5 +1,8 @@
-//! Pending Kubernetes changes: observed but not committed yet. Includes the mass-deletion guard.
-//! Pure: no IO and no clock.
+//! Pending Kubernetes changes: observed but not committed yet. Pure: no IO and no clock.
+
+mod lists;
+mod pods;
+mod priority;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,22 +10,19 @@ use prost::Message;
 
 use super::parking::ParkedScope;
 use crate::client::watch::WatchedKind;
-use crate::ingresses::is_generated;
 use crate::translate::endpoint_slices::is_from_slice;
 use crate::translate::topology::{self, ZoneCapacity};
 use controller_model::kinds::feature_levels;
 use controller_model::{
     Instance, K8sSource, Kind, MeshMode, Name, ObjectKey, Observe, ObservedObject, State,
 };
+pub(crate) use lists::ListOutcome;
+use priority::Priority;
 
 /// Items per batch, so that log entries stay small and do not starve other writes.
 const MAX_BATCH_ITEMS: usize = 512;
 /// Bytes per batch, exceeded by at most one item. Far below the maximum write size.
 const MAX_BATCH_BYTES: usize = 4 << 20;
-/// Share of a kind's objects that one list may delete. A list that lacks more is probably wrong.
-const MAX_MISSING_PERCENT: usize = 30;
-/// Number of objects that a list may always delete, so that a small namespace is removed at once.
-const MIN_MISSING_LIMIT: usize = 10;
 
 /// The kinds of policy that restrict requests.
 const POLICIES: [Kind; 6] = [
@@ -115,13 +115,6 @@ impl ObservedItem {
         }
     }
 
-    /// Whether this is a pod that the state has in the same form.
-    fn is_committed_pod(&self, state: &State) -> bool {
-        let Self::Pod(pod) = self else { return false };
-        let committed = state.mesh().instance(&pod.name);
-        committed.is_some_and(|committed| same_pod(committed, pod))
-    }
-
     /// Raises the item's resource version to at least `min_version`.
     fn raise_version(&mut self, min_version: u64) {
         let raise = |source: &mut K8sSource| source.version = source.version.max(min_version);
@@ -136,22 +129,13 @@ impl ObservedItem {
     }
 }
 
-/// The outcome of applying a list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ListOutcome {
-    Accepted,
-    /// The list lacks so many objects that none is deleted until a second list confirms it.
-    Unconfirmed {
-        missing: usize,
-        total: usize,
-    },
-}
-
 /// Changes observed since the last committed batch, and deletions that await confirmation.
 #[derive(Debug, Default)]
 pub(crate) struct PendingChanges {
     /// `None` marks a deletion.
     pending: BTreeMap<ItemKey, Option<ObservedItem>>,
+    /// The pending pods that the watch has reported, each with the version before its last event.
+    watched: BTreeMap<Name, u64>,
     unconfirmed: BTreeMap<WatchedKind, BTreeSet<ItemKey>>,
     /// `None` until the nodes have been listed.
     zones: Option<ZoneCapacity>,
@@ -215,80 +199,6 @@ impl PendingChanges {
         self.pending.insert(key, None);
     }
 
-    /// Applies a complete list of one kind. Objects that it lacks are deleted, whether committed or
-    /// pending.
-    pub(crate) fn apply_list(
-        &mut self,
-        kind: WatchedKind,
-        seen: impl IntoIterator<Item = ObservedItem>,
-        state: &State,
-    ) -> ListOutcome {
-        self.mark_listed(kind);
-        let mut missing = committed_keys(kind, state);
-        let total = missing.len();
-        // A failed proposal of a new object may still commit, so the object needs a deletion too.
-        self.pending.retain(|key, seen| {
-            let new = seen.take_if(|seen| seen.kind() == kind && !missing.contains(key));
-            // A committed object with that key was generated from an Ingress, and must stay.
-            new.is_none()
-                || !matches!(key, ItemKey::Object(it) if state.observed().contains_key(it))
-        });
-        for item in seen {
-            let key = item.key();
-            // Holding every unchanged pod would double the leader's memory. A pending change is
-            // replaced even so, because a failed proposal of it may still commit.
-            let is_settled = missing.remove(&key) && !self.pending.contains_key(&key);
-            if !(is_settled && item.is_committed_pod(state)) {
-                self.upsert(item);
-            }
-        }
-        let limit = MIN_MISSING_LIMIT.max(total * MAX_MISSING_PERCENT / 100);
-        // Under churn, a few more objects have disappeared since the unconfirmed list.
-        let previously_missing = self.unconfirmed.remove(&kind).unwrap_or_default();
-        if missing.difference(&previously_missing).count() > limit {
-            let unconfirmed = ListOutcome::Unconfirmed {
-                missing: missing.len(),
-                total,
-            };
-            self.unconfirmed.insert(kind, missing);
-            return unconfirmed;
-        }
-        for key in missing {
-            self.delete(key);
-        }
-        ListOutcome::Accepted
-    }
-
-    /// Updates the pending and the committed pods of the nodes whose locality has changed.
-    pub(crate) fn set_localities(&mut self, by_node: &BTreeMap<String, String>, state: &State) {
-        if by_node.is_empty() {
-            return;
-        }
-        let relocated = |pod: &Instance| {
-            let locality = by_node.get(&pod.node)?;
-            (*locality != pod.locality && pod.is_pod()).then(|| {
-                let locality = locality.clone();
-                ObservedItem::Pod(Box::new(Instance {
-                    locality,
-                    ..pod.clone()
-                }))
-            })
-        };
-        for item in self.pending.values_mut().flatten() {
-            if let ObservedItem::Pod(pod) = item
-                && let Some(changed) = relocated(pod)
-            {
-                *item = changed;
-            }
-        }
-        let committed = state.mesh().instances().values();
-        for item in committed.filter_map(|entry| relocated(&entry.instance)) {
-            if !self.pending.contains_key(&item.key()) {
-                self.upsert(item);
-            }
-        }
-    }
-
     /// Builds the next batch of differences from the committed state. Drops items that change
     /// nothing, except `Auto` Services, whose variant can change with their endpoints.
     pub(crate) fn next_batch(&mut self, term: u64, state: &State) -> Observe {
@@ -296,34 +206,38 @@ impl PendingChanges {
             term,
             ..Observe::default()
         };
-        // A full batch must not leave a policy behind its target.
-        let bytes = self.fill_batch(&mut observe, 0, state, is_policy_update);
-        self.fill_batch(&mut observe, bytes, state, |key, seen| {
-            !is_policy_update(key, seen)
-        });
+        let pending = &self.pending;
+        self.watched
+            .retain(|name, _| pending.contains_key(&ItemKey::Pod(name.clone())));
+        let mut bytes = 0;
+        for priority in [Priority::Policy, Priority::Normal, Priority::Repair] {
+            bytes = self.fill_batch(&mut observe, bytes, state, priority);
+        }
         observe
     }
 
-    /// Adds the items that `includes` accepts to a batch of `bytes`. Returns its new size.
+    /// Adds the items of one priority to a batch of `bytes`. Returns its new size.
     fn fill_batch(
         &mut self,
         observe: &mut Observe,
         mut bytes: usize,
         state: &State,
-        includes: fn(&ItemKey, Option<&ObservedItem>) -> bool,
+        priority: Priority,
     ) -> usize {
         let (zones, unlisted) = (self.zones.as_ref(), &self.unlisted);
         self.pending.retain(|key, seen| {
-            if !includes(key, seen.as_ref()) || self.parked.holds(key, seen.as_ref(), state) {
+            let count = observe.len();
+            if count >= MAX_BATCH_ITEMS
+                || bytes >= MAX_BATCH_BYTES
+                || Priority::of(key, seen.as_ref(), &self.watched, state) != priority
+                || self.parked.holds(key, seen.as_ref(), state)
+            {
                 return true;
             }
-            let count = observe.len();
             // Hold back items of a namespace that this batch deletes. They would be deleted with
             // it, but may belong to a new namespace of the same name.
-            let namespace_deleted = key.namespace();
-            let namespace_deleted =
-                namespace_deleted.is_some_and(|name| observe.deleted_namespaces.contains(name));
-            if count >= MAX_BATCH_ITEMS || bytes >= MAX_BATCH_BYTES || namespace_deleted {
+            let namespace = key.namespace();
+            if namespace.is_some_and(|name| observe.deleted_namespaces.contains(name)) {
                 return true;
             }
             let is_held = awaits_lists(key, seen.as_ref(), unlisted, state);
@@ -385,38 +299,6 @@ impl PendingChanges {
     }
 }
 
-/// Returns the keys of all committed objects of a kind that came from Kubernetes.
-fn committed_keys(kind: WatchedKind, state: &State) -> BTreeSet<ItemKey> {
-    let mesh = state.mesh();
-    match kind {
-        WatchedKind::Namespaces => mesh
-            .k8s_namespaces()
-            .iter()
-            .cloned()
-            .map(ItemKey::Namespace)
-            .collect(),
-        WatchedKind::Objects(kind) => {
-            // No list contains the objects that are generated from Ingresses.
-            let entries = state.observed().iter();
-            let listed =
-                entries.filter(|(key, source)| key.kind() == kind && !is_generated(source));
-            listed
-                .map(|(key, _)| ItemKey::Object(key.clone()))
-                .collect()
-        }
-        WatchedKind::Pods | WatchedKind::Slices => {
-            let is_slice = kind == WatchedKind::Slices;
-            let entries = mesh.instances().iter();
-            let observed = entries.filter(|(_, entry)| entry.instance.source.is_some());
-            let of_kind = observed.filter(|(_, entry)| is_from_slice(&entry.instance) == is_slice);
-            of_kind
-                .map(|(name, _)| ItemKey::Pod(name.clone()))
-                .collect()
-        }
-        WatchedKind::Nodes | WatchedKind::Grants | WatchedKind::Versions => BTreeSet::new(),
-    }
-}
-
 /// Whether an item must wait, because Kubernetes does not manage its namespace (yet) or a user
 /// wrote the object directly.
 fn is_blocked(key: &ItemKey, state: &State) -> bool {
@@ -431,11 +313,6 @@ fn is_blocked(key: &ItemKey, state: &State) -> bool {
                 || committed.is_some_and(|entry| entry.instance.source.is_none())
         }
     }
-}
-
-/// Whether an item creates or changes a policy.
-fn is_policy_update(key: &ItemKey, seen: Option<&ObservedItem>) -> bool {
-    seen.is_some() && matches!(key, ItemKey::Object(key) if POLICIES.contains(&key.kind()))
 }
 
 /// Whether an item could let requests past a policy until the `unlisted` kinds are known.

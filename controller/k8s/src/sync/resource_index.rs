@@ -1,6 +1,7 @@
 //! Index of the Kubernetes custom resources that configure the mesh, with their parse results.
 //! Pure.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -10,6 +11,7 @@ use serde_json::Value;
 
 use super::compact::CompactJson;
 use super::pending::{ItemKey, ObservedItem};
+use super::resource_metadata::ResourceMetadata;
 use crate::translate;
 use crate::translate::reference_grant::ReferenceGrants;
 use crate::translate::routes::{self, RouteOutcome, invalid_regexes};
@@ -18,7 +20,7 @@ use controller_model::kinds::mesh_settings::SETTINGS_NAMESPACE;
 use controller_model::limits::MAX_OBJECT_BYTES;
 use controller_model::manifest::node::Position;
 use controller_model::manifest::{ManifestProblem, value};
-use controller_model::{AnyObject, Kind, Name, ObjectKey, ObservedObject, State};
+use controller_model::{AnyObject, Kind, Mesh, Name, ObjectKey, ObservedObject, State};
 
 /// All resources, by their key in the mesh. Cheap to clone.
 pub(crate) type ResourceEntries = OrdMap<ObjectKey, Arc<ResourceEntry>>;
@@ -27,13 +29,26 @@ pub(crate) type ResourceEntries = OrdMap<ObjectKey, Arc<ResourceEntry>>;
 #[derive(Debug)]
 pub(crate) struct ResourceEntry {
     /// The API version in which it was read.
-    pub(crate) types: Option<TypeMeta>,
-    pub(crate) metadata: ObjectMeta,
+    pub(crate) api_version: Option<String>,
+    pub(crate) metadata: ResourceMetadata,
     /// `spec`, `status` and all other fields.
     pub(crate) data: CompactJson,
     pub(crate) outcome: ParseOutcome,
     /// Whether it was parsed with its references to Gateways.
     pub(crate) has_gateways: bool,
+}
+
+impl ResourceEntry {
+    fn to_object(&self, key: &ObjectKey) -> DynamicObject {
+        DynamicObject {
+            types: self.api_version.clone().map(|api_version| TypeMeta {
+                api_version,
+                kind: key.kind().name().to_owned(),
+            }),
+            metadata: self.metadata.to_object_meta(key),
+            data: self.data.to_value(),
+        }
+    }
 }
 
 /// Entries are immutable, and shared between the versions of [`ResourceEntries`].
@@ -56,10 +71,29 @@ pub(crate) enum ParseOutcome {
     Foreign,
 }
 
+/// A resource that is parsed but not stored yet.
+#[derive(Debug)]
+struct EvaluatedResource {
+    key: ObjectKey,
+    /// `None` if it needs no status.
+    entry: Option<Arc<ResourceEntry>>,
+    /// `None` if it does not concern the mesh.
+    item: Option<ObservedItem>,
+}
+
+/// The resources of a list that is not complete yet.
+#[derive(Debug, Default)]
+struct PartialList {
+    resources: Vec<EvaluatedResource>,
+    /// The number of resources that were parsed before the grants last changed.
+    outdated: usize,
+}
+
 /// The resources and the ReferenceGrants that apply to them.
 #[derive(Debug, Default)]
 pub(crate) struct ResourceIndex {
     entries: ResourceEntries,
+    lists: BTreeMap<Kind, PartialList>,
     grants: ReferenceGrants,
     /// Whether the grants have changed since the routes were last evaluated.
     grants_changed: bool,
@@ -67,6 +101,8 @@ pub(crate) struct ResourceIndex {
     pub(crate) has_gateways: bool,
     /// Whether the grants must be applied to the committed versions of rejected routes.
     has_stale_routes: bool,
+    /// A recent version of the mesh, whose JSON the unchanged resources share.
+    pub(crate) committed: Mesh,
 }
 
 impl ResourceIndex {
@@ -74,18 +110,36 @@ impl ResourceIndex {
         &self.entries
     }
 
-    /// Replaces all resources of a kind. Returns those that concern the mesh.
-    pub(crate) fn apply_list(
-        &mut self,
-        kind: Kind,
-        objects: impl IntoIterator<Item = DynamicObject>,
-    ) -> Vec<ObservedItem> {
+    /// Starts a list of a kind, and discards an unfinished one.
+    pub(crate) fn start_list(&mut self, kind: Kind) {
+        self.lists.remove(&kind);
+    }
+
+    /// Parses a resource of a list. Parsing a large list only at its end would take seconds, during
+    /// which no pod could change.
+    pub(crate) fn add_listed(&mut self, kind: Kind, object: DynamicObject) {
+        let resource = self.evaluate(kind, object);
+        self.lists.entry(kind).or_default().resources.push(resource);
+    }
+
+    /// Replaces all resources of a kind with the listed ones. Returns those that concern the mesh.
+    pub(crate) fn end_list(&mut self, kind: Kind) -> Vec<ObservedItem> {
         let others = self.entries.iter().filter(|(key, _)| key.kind() != kind);
         self.entries = others
             .map(|(key, entry)| (key.clone(), Arc::clone(entry)))
             .collect();
-        let items = objects.into_iter().map(|object| self.put(kind, object));
-        items.filter_map(Result::ok).collect()
+        let list = self.lists.remove(&kind).unwrap_or_default();
+        let mut items = Vec::new();
+        for (position, mut resource) in list.resources.into_iter().enumerate() {
+            if position < list.outdated
+                && let Some(entry) = &resource.entry
+                && self.needs_reevaluation(kind, &entry.outcome)
+            {
+                resource = self.evaluate(kind, entry.to_object(&resource.key));
+            }
+            items.extend(self.store(resource));
+        }
+        items
     }
 
     /// Stores a new or changed resource. Returns its key as the error if it does not concern the
@@ -95,31 +149,48 @@ impl ResourceIndex {
         kind: Kind,
         object: DynamicObject,
     ) -> Result<ObservedItem, ItemKey> {
+        let resource = self.evaluate(kind, object);
+        self.store(resource)
+    }
+
+    fn store(&mut self, resource: EvaluatedResource) -> Result<ObservedItem, ItemKey> {
+        let EvaluatedResource { key, entry, item } = resource;
+        match entry {
+            Some(entry) => {
+                self.has_stale_routes |=
+                    key.kind().is_route() && matches!(entry.outcome, ParseOutcome::Rejected(_));
+                self.entries.insert(key.clone(), entry);
+            }
+            None => drop(self.entries.remove(&key)),
+        }
+        item.ok_or(ItemKey::Object(key))
+    }
+
+    fn evaluate(&self, kind: Kind, object: DynamicObject) -> EvaluatedResource {
         let key = object_key(kind, &object.metadata);
         let (item, outcome) = match self.parse(&key, &object) {
-            Some((item, outcome)) => (Ok(item), outcome),
+            Some((item, outcome)) => (Some(item), outcome),
             None if routes::partition_parent_statuses(&object.data).0.is_empty() => {
-                self.entries.remove(&key);
-                return Err(ItemKey::Object(key));
+                return EvaluatedResource {
+                    key,
+                    entry: None,
+                    item: None,
+                };
             }
-            None => (Err(ItemKey::Object(key.clone())), ParseOutcome::Foreign),
-        };
-        self.has_stale_routes |= kind.is_route() && matches!(outcome, ParseOutcome::Rejected(_));
-        // Drop the unused fields, which are larger than the rest.
-        let metadata = ObjectMeta {
-            managed_fields: None,
-            annotations: None,
-            ..object.metadata
+            None => (None, ParseOutcome::Foreign),
         };
         let entry = ResourceEntry {
-            types: object.types,
-            metadata,
+            api_version: object.types.map(|types| types.api_version),
+            metadata: object.metadata.into(),
             data: CompactJson::new(&object.data),
             outcome,
             has_gateways: self.has_gateways,
         };
-        self.entries.insert(key, entry.into());
-        item
+        EvaluatedResource {
+            key,
+            entry: Some(entry.into()),
+            item,
+        }
     }
 
     pub(crate) fn remove(&mut self, kind: Kind, object: &DynamicObject) -> ItemKey {
@@ -133,6 +204,9 @@ impl ResourceIndex {
         change(&mut self.grants);
         self.grants_changed = true;
         self.has_stale_routes = true;
+        for list in self.lists.values_mut() {
+            list.outdated = list.resources.len();
+        }
     }
 
     /// Re-parses and returns only the routes that changed grants affect, because any user with
@@ -145,16 +219,11 @@ impl ResourceIndex {
         let routes =
             routes.filter(|(key, entry)| self.needs_reevaluation(key.kind(), &entry.outcome));
         let routes: Vec<_> = routes
-            .map(|(key, entry)| (key.kind(), Arc::clone(entry)))
+            .map(|(key, entry)| (key.clone(), Arc::clone(entry)))
             .collect();
-        let items = routes.into_iter().map(|(kind, entry)| {
-            let object = DynamicObject {
-                types: entry.types.clone(),
-                metadata: entry.metadata.clone(),
-                data: entry.data.to_value(),
-            };
-            self.put(kind, object)
-        });
+        let items = routes
+            .into_iter()
+            .map(|(key, entry)| self.put(key.kind(), entry.to_object(&key)));
         items.filter_map(Result::ok).collect()
     }
 
@@ -263,7 +332,10 @@ impl ResourceIndex {
         }
         Some(match serialized {
             Ok(json) => {
-                let outcome = ParseOutcome::Accepted(json.as_str().into());
+                let outcome = ParseOutcome::Accepted(match self.committed.stored(key) {
+                    Some(stored) if **stored.json == *json => Arc::clone(stored.json),
+                    _ => json.as_str().into(),
+                });
                 let key = key.clone();
                 let manager = translate::manager(&object.metadata);
                 let object = ObservedObject {
@@ -374,5 +446,41 @@ mod tests {
             index.update_grants(|grants| grants.put(grant.clone()));
             assert_eq!(index.reevaluate_routes().len(), expected);
         }
+    }
+
+    #[test]
+    fn a_committed_resource_shares_its_json_with_the_mesh() {
+        let policy = json!({
+            "metadata": {"name": "web", "namespace": "shop", "uid": "web", "resourceVersion": "5"},
+            "spec": {"targetRef": {"name": "web"}, "timeout": "5s"},
+        });
+        let policy: DynamicObject = serde_json::from_value(policy).unwrap();
+        let mut index = ResourceIndex::default();
+        let Ok(ObservedItem::Object(seen)) = index.put(Kind::TrafficPolicy, policy.clone()) else {
+            panic!("the policy is rejected");
+        };
+        let parsed = AnyObject::from_json(Kind::TrafficPolicy, &seen.json).unwrap();
+        index.committed = Mesh::default().with_object(parsed);
+        index.put(Kind::TrafficPolicy, policy).unwrap();
+        let stored = index.committed.stored(&seen.key).unwrap().json;
+        let outcome = &index.entries()[&seen.key].outcome;
+        assert!(matches!(outcome, ParseOutcome::Accepted(json) if Arc::ptr_eq(json, stored)));
+    }
+
+    #[test]
+    fn a_list_takes_effect_at_its_end_with_the_grants_of_that_time() {
+        let mut index = ResourceIndex::default();
+        let route = json!({
+            "metadata": {"name": "far", "namespace": "shop", "uid": "far", "resourceVersion": "5"},
+            "spec": {
+                "parentRefs": [{"group": "", "kind": "Service", "name": "web"}],
+                "rules": [{"backendRefs": [{"name": "ledger", "namespace": "bank", "port": 80}]}],
+            },
+        });
+        index.add_listed(Kind::HttpRoute, serde_json::from_value(route).unwrap());
+        index.update_grants(ReferenceGrants::mark_unavailable);
+        assert!(index.entries().is_empty() && index.reevaluate_routes().is_empty());
+        let items = index.end_list(Kind::HttpRoute);
+        assert!(matches!(items[..], [ObservedItem::Object(_)]), "{items:?}");
     }
 }

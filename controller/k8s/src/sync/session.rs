@@ -1,25 +1,29 @@
 //! One run of the sync loop: applies watch events to the pending changes, and commits them in
 //! batches.
 
+mod pods;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use kube::api::DynamicObject;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
 
 use super::certificates::CertificateSync;
+use super::checkpoint::CheckpointSchedule;
 use super::gateway_sources::{disabled, namespace_labels, touched};
 use super::pending::{ListOutcome, ObservedItem, PendingChanges};
-use super::pod_list::PodList;
+use super::pod_order::PodOrder;
 use super::resource_index::{ResourceEntries, ResourceIndex};
 use super::sources::{
-    EventStream, Localities, WatchEvent, custom_resources, namespaces, nodes, pods, poll_versions,
+    EventStream, Localities, WatchEvent, custom_resources, namespaces, nodes, poll_versions,
     services, slices,
 };
 use super::watch_set::WatchSet;
@@ -36,6 +40,8 @@ use controller_model::{Kind, Observe, State};
 /// Delay after a commit. The first change is proposed at once, and those that follow are batched: a
 /// rollout causes dozens within milliseconds.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
+/// More events, such as a page of a list, would delay the other tasks of the thread.
+const MAX_INLINE_EVENTS: usize = 100;
 
 /// A parked batch whose wait is over.
 struct PreparedBatch {
@@ -54,6 +60,10 @@ pub(super) struct SyncSession<'a> {
     /// Publishes the resources to the status writer.
     pub(super) entries: watch::Sender<ResourceEntries>,
     pub(super) pending: PendingChanges,
+    pub(super) pod_order: PodOrder,
+    checkpoints: CheckpointSchedule,
+    /// The ReferenceGrants of a list that is not complete yet.
+    listed_grants: Vec<DynamicObject>,
     versions: ApiVersions,
     /// Kinds whose list and watch must be restarted.
     to_relist: BTreeSet<WatchedKind>,
@@ -82,6 +92,9 @@ impl<'a> SyncSession<'a> {
             index: ResourceIndex::default(),
             entries: watch::Sender::default(),
             pending: PendingChanges::default(),
+            pod_order: PodOrder::default(),
+            checkpoints: CheckpointSchedule::default(),
+            listed_grants: Vec::new(),
             versions: ApiVersions::default(),
             to_relist: BTreeSet::new(),
             retry_at: None,
@@ -102,6 +115,7 @@ impl<'a> SyncSession<'a> {
             WatchedKind::Nodes,
             WatchedKind::Namespaces,
             WatchedKind::Pods,
+            WatchedKind::PodChanges,
             WatchedKind::Slices,
             WatchedKind::Versions,
         ];
@@ -154,6 +168,7 @@ impl<'a> SyncSession<'a> {
         restored: impl Future<Output = u64>,
     ) -> Option<u64> {
         let mut restored = std::pin::pin!(restored);
+        let mut may_have_backlog = false;
         loop {
             let unaddressed = states.borrow().mesh().unaddressed_count();
             self.syncer.metrics.set_unaddressed(unaddressed);
@@ -164,28 +179,31 @@ impl<'a> SyncSession<'a> {
                 .filter(|_| self.retry_at.is_none());
             let fetch_at = certificates.and_then(|sync| sync.retry_at);
             tokio::select! {
+                // New events precede a backlog, and a steady flow of them must starve nothing else.
+                biased;
+                version = &mut restored => return Some(version),
+                () = sleep_until_some(self.retry_at) => self.retry_at = None,
+                Some(prepared) = self.parked.next() => {
+                    self.pending.parked.release(&prepared.namespaces);
+                    let writing = self.write(prepared.batch, prepared.handovers, states);
+                    watches.read_during(writing).await;
+                }
                 next = watches.next() => match next {
                     Some(events) => {
-                        // The lists of a large cluster take seconds to compare with the state.
-                        let has_list = events.iter().any(WatchEvent::is_list);
+                        let is_long = events.len() > MAX_INLINE_EVENTS
+                            || events.iter().any(WatchEvent::ends_list);
                         let state = committed_state(states);
-                        run_in_place(has_list, || self.handle_events(events, &state));
+                        run_in_place(is_long, || self.handle_events(events, &state));
                     }
                     None => return None,
                 },
+                () = std::future::ready(()), if may_have_backlog => {}
                 // An object from `maille apply` that blocked a pending change may be gone.
                 changed = states.changed() => match changed {
                     Ok(()) if self.is_idle(&committed_state(states)) => continue,
                     Ok(()) => {}
                     Err(_) => return None,
                 },
-                Some(prepared) = self.parked.next() => {
-                    self.pending.parked.release(&prepared.namespaces);
-                    let writing = self.write(prepared.batch, prepared.handovers, states);
-                    watches.read_during(writing).await;
-                }
-                version = &mut restored => return Some(version),
-                () = sleep_until_some(self.retry_at) => self.retry_at = None,
                 () = sleep_until_some(fetch_at) => {}
             }
             self.follow_grants(&committed_state(states));
@@ -198,7 +216,8 @@ impl<'a> SyncSession<'a> {
             for kind in std::mem::take(&mut self.to_relist) {
                 watches.insert(kind, self.watch(kind));
             }
-            if watches.read_during(self.commit_pending(states)).await {
+            may_have_backlog = watches.read_during(self.commit_batch(states)).await;
+            if may_have_backlog {
                 watches.read_during(tokio::time::sleep(BATCH_DELAY)).await;
             }
         }
@@ -219,29 +238,35 @@ impl<'a> SyncSession<'a> {
                 custom_resources(client, kind, &self.versions.api_version(kind))
             }
             WatchedKind::Versions => poll_versions(client),
-            WatchedKind::Pods => pods(
-                client,
-                self.trust_domain.clone(),
-                self.syncer.linkerd_domain.clone(),
-                self.localities.clone(),
-            ),
+            WatchedKind::Pods => self.pod_source().list(),
+            WatchedKind::PodChanges => match self.pod_order.position() {
+                Some(version) => self.pod_source().watch(version),
+                None => stream::empty().boxed(),
+            },
             WatchedKind::Slices => slices(client),
             WatchedKind::Nodes => nodes(client, self.localities.clone()),
         }
     }
 
     fn handle_events(&mut self, events: Vec<WatchEvent>, state: &State) {
+        self.index.committed.clone_from(state.mesh());
         let mut localities = BTreeMap::new();
         for event in events {
             match event {
                 WatchEvent::Upserted(seen) => self.pending.upsert(seen),
                 WatchEvent::Deleted(key) => self.pending.delete(key),
                 WatchEvent::List(kind, seen) => self.apply_list(kind, seen, state),
-                WatchEvent::PodList(list) => self.apply_pod_list(list, state),
+                WatchEvent::Pod(event) => self.handle_pod_event(event, state),
                 WatchEvent::NodeLocality(node, locality) => drop(localities.insert(node, locality)),
                 WatchEvent::Zones(zones) => self.pending.set_zones(zones),
-                WatchEvent::ResourceList(WatchedKind::Objects(kind), objects) => {
-                    let seen = self.index.apply_list(kind, objects.into_objects());
+                WatchEvent::ResourceListStarted(WatchedKind::Objects(kind)) => {
+                    self.index.start_list(kind)
+                }
+                WatchEvent::ResourceListed(WatchedKind::Objects(kind), object) => {
+                    self.index.add_listed(kind, *object)
+                }
+                WatchEvent::ResourceListEnded(WatchedKind::Objects(kind)) => {
+                    let seen = self.index.end_list(kind);
                     self.apply_list(WatchedKind::Objects(kind), seen, state);
                 }
                 WatchEvent::ResourceUpserted(WatchedKind::Objects(kind), object) => {
@@ -253,8 +278,10 @@ impl<'a> SyncSession<'a> {
                 WatchEvent::ResourceDeleted(WatchedKind::Objects(kind), object) => {
                     self.pending.delete(self.index.remove(kind, &object));
                 }
-                WatchEvent::ResourceList(_, grants) => {
-                    let grants = grants.into_objects().collect();
+                WatchEvent::ResourceListStarted(_) => self.listed_grants.clear(),
+                WatchEvent::ResourceListed(_, grant) => self.listed_grants.push(*grant),
+                WatchEvent::ResourceListEnded(_) => {
+                    let grants = std::mem::take(&mut self.listed_grants);
                     self.index.update_grants(|all| all.apply_list(grants))
                 }
                 WatchEvent::ResourceUpserted(_, grant) => {
@@ -300,23 +327,23 @@ impl<'a> SyncSession<'a> {
     /// Deletes all objects of a kind that the cluster has stopped serving.
     fn remove_kind(&mut self, kind: Kind, state: &State) {
         if state.observed().keys().any(|key| key.kind() == kind) {
-            let empty = self.index.apply_list(kind, Vec::new());
+            self.index.start_list(kind);
+            let empty = self.index.end_list(kind);
             self.apply_list(WatchedKind::Objects(kind), empty, state);
         }
     }
 
-    fn apply_list(
-        &mut self,
-        kind: WatchedKind,
-        seen: impl IntoIterator<Item = ObservedItem, IntoIter: ExactSizeIterator>,
-        state: &State,
-    ) {
-        let seen = seen.into_iter();
-        let count = seen.len();
-        match self.pending.apply_list(kind, seen, state) {
+    fn apply_list(&mut self, kind: WatchedKind, seen: Vec<ObservedItem>, state: &State) {
+        let outcome = self.pending.apply_list(kind, seen, state);
+        self.report_list(kind, outcome);
+    }
+
+    /// Reports the outcome of a list, and lists again if it needs a confirmation.
+    fn report_list(&mut self, kind: WatchedKind, outcome: ListOutcome) {
+        match outcome {
             ListOutcome::Accepted => {
                 self.syncer.metrics.set_unconfirmed(kind, 0);
-                info!(?kind, count, "listed");
+                info!(?kind, "listed");
             }
             ListOutcome::Unconfirmed { missing, total: of } => {
                 self.syncer.metrics.set_unconfirmed(kind, missing);
@@ -329,21 +356,6 @@ impl<'a> SyncSession<'a> {
                 );
             }
         }
-    }
-
-    /// Applies a list of pods with the localities of the current nodes, which may have changed
-    /// while the list was read. Pods on a node that is not known yet keep their locality.
-    fn apply_pod_list(&mut self, list: PodList, state: &State) {
-        let localities = self.localities.lock().clone();
-        let seen = list.into_pods().map(|mut pod| {
-            let locality = localities.get(&pod.node).or_else(|| {
-                let committed = state.mesh().instance(&pod.name)?;
-                (committed.node == pod.node).then_some(&committed.locality)
-            });
-            pod.locality = locality.cloned().unwrap_or_default();
-            ObservedItem::Pod(Box::new(pod))
-        });
-        self.apply_list(WatchedKind::Pods, seen, state);
     }
 
     /// Builds the next batch, with the Secrets and ConfigMaps that its objects reference.
@@ -359,10 +371,9 @@ impl<'a> SyncSession<'a> {
         }
     }
 
-    /// Proposes batches until no difference remains, or until one fails, because later events may
-    /// fix the failure. Returns whether anything was committed.
-    async fn commit_pending(&mut self, states: &mut watch::Receiver<Arc<State>>) -> bool {
-        let mut committed_any = false;
+    /// Proposes one batch, so that later events can precede the rest or fix a failure. Returns
+    /// whether it was committed.
+    async fn commit_batch(&mut self, states: &mut watch::Receiver<Arc<State>>) -> bool {
         while self.retry_at.is_none() {
             let state = states.borrow().clone();
             // An empty batch is a barrier: once it is applied, the state shows whether the failed
@@ -375,7 +386,7 @@ impl<'a> SyncSession<'a> {
             } else {
                 self.next_batch(&state).await
             };
-            if observe.is_empty() && !self.is_in_doubt {
+            if observe.is_empty() && !self.is_in_doubt && !self.is_checkpoint_due(&state) {
                 break;
             }
             let mut objects = observe.objects.iter();
@@ -393,9 +404,9 @@ impl<'a> SyncSession<'a> {
                 Ok(open) => self.syncer.await_servers(open).await,
                 Err(error) => Err(error),
             };
-            committed_any |= self.write(observe, handovers, states).await;
+            return self.write(observe, handovers, states).await;
         }
-        committed_any
+        false
     }
 
     /// Sets aside the part of a batch that waits for servers. The rest is still pending.
@@ -417,10 +428,11 @@ impl<'a> SyncSession<'a> {
     /// Proposes a batch, and returns whether it was committed. Otherwise its items stay pending.
     async fn write(
         &mut self,
-        batch: Observe,
+        mut batch: Observe,
         handovers: Result<OpenHandovers, String>,
         states: &mut watch::Receiver<Arc<State>>,
     ) -> bool {
+        batch.pod_checkpoint = self.checkpoint_after(&batch, &committed_state(states));
         let syncer = self.syncer;
         let writing = async {
             let applied = syncer.write(batch.clone(), handovers?).await?;
@@ -436,6 +448,9 @@ impl<'a> SyncSession<'a> {
         match result {
             Ok(skipped) => {
                 self.pending.mark_committed(&batch);
+                if batch.pod_checkpoint.is_some() {
+                    self.checkpoints.record_write(Instant::now());
+                }
                 if skipped as usize == batch.len() {
                     self.pending.mark_skipped(&batch);
                 }
@@ -457,5 +472,7 @@ async fn sleep_until_some(time: Option<Instant>) {
     }
 }
 
+#[cfg(test)]
+mod generated;
 #[cfg(test)]
 mod tests;

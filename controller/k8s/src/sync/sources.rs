@@ -16,9 +16,8 @@ use kube::runtime::watcher::{Config, Event};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
-use super::compact::CompactList;
 use super::pending::{ItemKey, ObservedItem, is_policy_input};
-use super::pod_list::PodList;
+use super::pod_order::PodChange;
 use crate::client::versions::ServedVersions;
 use crate::client::watch::{WatchedKind, api_resource, has_status};
 use crate::client::watch::{is_interruption, list_again_after, list_and_watch};
@@ -30,7 +29,7 @@ use controller_core::util::rate_limit::{Rate, TokenBucket};
 use controller_core::util::telemetry::error_chain;
 use controller_model::{Instance, Kind, Name, ObjectKey};
 
-const PAGE_SIZE: u32 = 500;
+pub(super) const PAGE_SIZE: u32 = 500;
 /// Interval of API version discovery. CRDs can be upgraded while the controller is watching.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay after a failed discovery.
@@ -43,8 +42,7 @@ const LOG_RATE: Rate = Rate::new(1, Duration::from_secs(30));
 pub(super) enum WatchEvent {
     /// A complete list.
     List(WatchedKind, Vec<ObservedItem>),
-    /// A complete list of the pods.
-    PodList(PodList),
+    Pod(PodEvent),
     /// A new or changed object.
     Upserted(ObservedItem),
     /// An object that was deleted or has stopped being relevant to the mesh.
@@ -53,8 +51,12 @@ pub(super) enum WatchEvent {
     NodeLocality(String, String),
     /// The capacity of each zone.
     Zones(ZoneCapacity),
-    /// A complete list of a custom resource kind, for the `ResourceIndex`.
-    ResourceList(WatchedKind, CompactList),
+    /// The start of a list of a custom resource kind. An unfinished one is abandoned.
+    ResourceListStarted(WatchedKind),
+    /// A resource of that list.
+    ResourceListed(WatchedKind, Box<DynamicObject>),
+    /// That list is complete.
+    ResourceListEnded(WatchedKind),
     /// A new or changed custom resource.
     ResourceUpserted(WatchedKind, Box<DynamicObject>),
     /// A deleted custom resource.
@@ -69,11 +71,30 @@ pub(super) enum WatchEvent {
     ServedVersions(ServedVersions),
 }
 
+/// An event from the list or the watch of pods.
+#[derive(Debug)]
+pub(super) enum PodEvent {
+    Watched(PodChange),
+    /// The watch has delivered every event up to this version.
+    Bookmark(u64),
+    /// The watch continues at this version, and has lost events before it.
+    Skipped(u64),
+    /// A list is about to be requested.
+    ListStarted,
+    /// A pod of the list at `version`.
+    Listed {
+        version: u64,
+        pod: Box<Instance>,
+    },
+    /// The list at this version is complete.
+    ListEnded(u64),
+}
+
 impl WatchEvent {
-    pub(super) const fn is_list(&self) -> bool {
+    pub(super) const fn ends_list(&self) -> bool {
         matches!(
             self,
-            Self::List(..) | Self::PodList(_) | Self::ResourceList(..)
+            Self::List(..) | Self::Pod(PodEvent::ListEnded(_)) | Self::ResourceListEnded(_)
         )
     }
 }
@@ -84,7 +105,7 @@ pub(super) type EventStream = BoxStream<'static, Vec<WatchEvent>>;
 /// Each node's `<region>/<zone>`, for translating pods.
 pub(super) type Localities = Arc<Mutex<BTreeMap<String, String>>>;
 
-/// Watches nodes. If pods are listed first, known ones keep their locality and new ones get it
+/// Watches nodes. If pods arrive first, known ones keep their locality and new ones get it
 /// later.
 pub(super) fn nodes(client: Client, localities: Localities) -> EventStream {
     let api = Api::<core::Node>::all(client);
@@ -144,52 +165,6 @@ pub(super) fn services(client: Client) -> EventStream {
         Some((ItemKey::Object(ObjectKey::new(Kind::Service, name)), item))
     });
     watch(Api::all(client), Config::default(), watched, handler)
-}
-
-/// Watches pods.
-pub(super) fn pods(
-    client: Client,
-    trust_domain: String,
-    linkerd_domain: Option<String>,
-    localities: Localities,
-) -> EventStream {
-    let convert = move |pod: &core::Pod| {
-        let by_node = localities.lock();
-        let locality = translate::node(pod).and_then(|node| by_node.get(node));
-        let locality = locality.map_or("", String::as_str);
-        let mut item = translate::pod(pod, &trust_domain, locality);
-        // Only a pod with a proxy has an identity.
-        if let Some(meshed) = item.as_mut().filter(|pod| !pod.identity.is_empty()) {
-            meshed.linkerd_domain.clone_from(&linkerd_domain);
-        }
-        item
-    };
-    let deleted = |pod: &core::Pod| {
-        let name = translate::name(&pod.metadata)?;
-        Some(WatchEvent::Deleted(ItemKey::Pod(name)))
-    };
-    let mut list = PodList::default();
-    let api = Api::<core::Pod>::all(client);
-    watch(api, Config::default(), WatchedKind::Pods, move |event| {
-        Vec::from_iter(match event {
-            Event::Init => {
-                list = PodList::default();
-                None
-            }
-            Event::InitApply(pod) => {
-                if let Some(pod) = convert(&pod) {
-                    list.push(&pod);
-                }
-                None
-            }
-            Event::InitDone => Some(WatchEvent::PodList(std::mem::take(&mut list))),
-            Event::Apply(pod) => match convert(&pod) {
-                Some(pod) => Some(WatchEvent::Upserted(ObservedItem::Pod(Box::new(pod)))),
-                None => deleted(&pod),
-            },
-            Event::Delete(pod) => deleted(&pod),
-        })
-    })
 }
 
 /// Watches manually managed EndpointSlices.
@@ -274,19 +249,14 @@ pub(super) fn custom_resources(
     api_version: &str,
 ) -> EventStream {
     let objects = Api::<DynamicObject>::all_with(client, &api_resource(watched, api_version));
-    let mut list = CompactList::default();
-    let convert = move |event| match event {
-        Event::Init => {
-            list = CompactList::default();
-            Vec::new()
-        }
-        Event::InitApply(object) => {
-            list.push(object);
-            Vec::new()
-        }
-        Event::InitDone => vec![WatchEvent::ResourceList(watched, std::mem::take(&mut list))],
-        Event::Apply(object) => vec![WatchEvent::ResourceUpserted(watched, Box::new(object))],
-        Event::Delete(object) => vec![WatchEvent::ResourceDeleted(watched, Box::new(object))],
+    let convert = move |event| {
+        vec![match event {
+            Event::Init => WatchEvent::ResourceListStarted(watched),
+            Event::InitApply(object) => WatchEvent::ResourceListed(watched, Box::new(object)),
+            Event::InitDone => WatchEvent::ResourceListEnded(watched),
+            Event::Apply(object) => WatchEvent::ResourceUpserted(watched, Box::new(object)),
+            Event::Delete(object) => WatchEvent::ResourceDeleted(watched, Box::new(object)),
+        }]
     };
     watch(objects, Config::default(), watched, convert)
 }
@@ -358,14 +328,14 @@ pub(super) fn translate_events<K>(
 
 /// Rate-limited logging of a watch's errors and its recovery.
 #[derive(Default)]
-struct WatchErrorLog {
+pub(super) struct WatchErrorLog {
     /// `None` unless the watch is failing.
     errors: Option<TokenBucket>,
     is_missing: bool,
 }
 
 impl WatchErrorLog {
-    fn on_error(&mut self, plural: &str, error: &dyn std::error::Error) {
+    pub(super) fn on_error(&mut self, plural: &str, error: &dyn std::error::Error) {
         let errors = self.errors.get_or_insert_default();
         if errors.try_acquire(LOG_RATE, Instant::now()).is_ok() {
             let error = error_chain(error);
@@ -382,7 +352,7 @@ impl WatchErrorLog {
         }
     }
 
-    fn on_success(&mut self, plural: &str) {
+    pub(super) fn on_success(&mut self, plural: &str) {
         let was_missing = std::mem::take(&mut self.is_missing);
         if self.errors.take().is_some() || was_missing {
             tracing::info!(kind = plural, "watch resumed");
@@ -391,147 +361,4 @@ impl WatchErrorLog {
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use std::sync::atomic::{AtomicU32, Ordering};
-
-    use serde_json::{Value, json};
-    use tokio::sync::mpsc;
-
-    use super::*;
-    use crate::stub;
-
-    /// Returns the sizes of the first two Service lists, given the response to the first watch.
-    /// Each list has one more Service.
-    async fn first_two_lists(status: StatusCode, response: Value) -> [usize; 2] {
-        let lists = AtomicU32::new(0);
-        let client = stub::stalling_client(move |path, _| match path {
-            "/api/v1/services" => {
-                let service = |number: u32| {
-                    json!({
-                        "metadata": {"namespace": "shop", "name": format!("web-{number}"), "uid": "u", "resourceVersion": "1"},
-                        "spec": {"ports": [{"port": 80}]},
-                    })
-                };
-                let numbers = 0..=lists.fetch_add(1, Ordering::Relaxed);
-                let items: Vec<Value> = numbers.map(service).collect();
-                let list = json!({
-                    "apiVersion": "v1", "kind": "ServiceList", "metadata": {"resourceVersion": "1"}, "items": items,
-                });
-                Some((StatusCode::OK, list))
-            }
-            "/api/v1/services?watch" if lists.load(Ordering::Relaxed) == 1 => {
-                Some((status, response.clone()))
-            }
-            _ => None,
-        });
-        let out = services(client).flat_map(stream::iter);
-        let out = out.filter(|it| std::future::ready(!matches!(it, WatchEvent::Interrupted(_))));
-        let counts = out.take(2).map(|event| match event {
-            WatchEvent::List(_, items) => items.len(),
-            other => panic!("{other:?}"),
-        });
-        let counts = tokio::time::timeout(Duration::from_secs(30), counts.collect::<Vec<_>>());
-        counts.await.unwrap().try_into().unwrap()
-    }
-
-    /// Returns the API server's response to a watch from an expired resource version.
-    fn expired_status() -> Value {
-        json!({
-            "apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Failure", "reason": "Expired", "code": 410,
-            "message": "too old resource version: 1 (7)",
-        })
-    }
-
-    #[tokio::test]
-    async fn expired_watch_lists_again_without_losing_objects() {
-        let expired = expired_status();
-        let event = json!({"type": "ERROR", "object": expired});
-        let (by_event, by_status) = tokio::join!(
-            first_two_lists(StatusCode::OK, event),
-            first_two_lists(StatusCode::GONE, expired)
-        );
-        assert_eq!([by_event, by_status], [[1, 2]; 2]);
-    }
-
-    #[tokio::test]
-    async fn watch_request_has_a_short_timeout() {
-        let (sender, mut requests) = mpsc::unbounded_channel();
-        let client = stub::stalling_client(move |path, sent| match path {
-            "/api/v1/services?watch" => {
-                sender.send(sent).unwrap();
-                None
-            }
-            _ => {
-                let list = json!({
-                    "apiVersion": "v1", "kind": "ServiceList", "metadata": {"resourceVersion": "1"}, "items": [],
-                });
-                Some((StatusCode::OK, list))
-            }
-        });
-        let watching = services(client).for_each(|_| std::future::ready(()));
-        let seconds = tokio::select! {
-            () = watching => panic!("the watch ended"),
-            seconds = requests.recv() => seconds.unwrap(),
-        };
-        assert_eq!(seconds, "30");
-    }
-
-    #[tokio::test]
-    async fn init_is_emitted_only_when_a_list_succeeds() {
-        let requests = AtomicU32::new(0);
-        let client = stub::stalling_client(move |path, _| match path {
-            "/api/v1/services" => Some(match requests.fetch_add(1, Ordering::Relaxed) {
-                0 => (StatusCode::NOT_FOUND, json!({})),
-                _ => {
-                    let list = json!({
-                        "apiVersion": "v1", "kind": "ServiceList", "metadata": {"resourceVersion": "1"}, "items": [],
-                    });
-                    (StatusCode::OK, list)
-                }
-            }),
-            _ => None,
-        });
-        let services = Api::<core::Service>::all(client);
-        let events = list_and_watch(services, Config::default()).take(3);
-        let events = events.map(|event| match event {
-            Ok(Event::Init) => "init",
-            Ok(Event::InitDone) => "init done",
-            Ok(other) => panic!("{other:?}"),
-            Err(_) => "error",
-        });
-        let limit = Duration::from_secs(30);
-        let events = tokio::time::timeout(limit, events.collect::<Vec<_>>());
-        let events = events.await.unwrap();
-        assert_eq!(events, ["error", "init", "init done"]);
-    }
-
-    #[tokio::test]
-    async fn node_deleted_between_watches_is_removed() {
-        let lists = AtomicU32::new(0);
-        let client = stub::stalling_client(move |path, _| match path {
-            "/api/v1/nodes" => {
-                let name = format!("node-{}", lists.fetch_add(1, Ordering::Relaxed));
-                let list = json!({
-                    "apiVersion": "v1", "kind": "NodeList", "metadata": {"resourceVersion": "1"}, "items": [{"metadata": {"name": name}}],
-                });
-                Some((StatusCode::OK, list))
-            }
-            "/api/v1/nodes?watch" if lists.load(Ordering::Relaxed) == 1 => {
-                Some((StatusCode::GONE, expired_status()))
-            }
-            _ => None,
-        });
-        let localities = Localities::default();
-        let mut out = nodes(client, localities.clone());
-        let only_the_new_one = async {
-            while !localities.lock().keys().eq(["node-1"]) {
-                out.next().await;
-            }
-        };
-        let limit = Duration::from_secs(30);
-        let item = tokio::time::timeout(limit, only_the_new_one).await;
-        item.unwrap();
-    }
-}
+mod tests;

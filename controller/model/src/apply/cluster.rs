@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::apply::replay::OldRule;
 use crate::{
-    ApplyResult, Issuer, Member, Rejection, RejectionCode, Root, RootPhase, State,
+    ApplyResult, Issuer, Member, Rejection, RejectionCode, Root, RootPhase, SealedSecret, State,
     command::{Initialize, RemoveMember, SetLevel, SetTrust},
     limits::{MAX_MEMBERS, MAX_ROOTS},
 };
@@ -43,6 +43,7 @@ impl State {
         }
         self.check_roots(&command.roots)?;
         self.trust_revision += 1;
+        self.record_rotations(command);
         // An external root results from the pending request, which must not yield another.
         let is_new = |root: &&Root| {
             let mut known = self.mesh.roots.iter();
@@ -63,6 +64,28 @@ impl State {
             self.touch_mesh();
         }
         Ok(ApplyResult::default())
+    }
+
+    /// Records the rotations that outdate the last backup, before `next` takes effect.
+    fn record_rotations(&mut self, next: &SetTrust) {
+        if self.mesh.follows(OldRule::RotationsAreNotRecorded) {
+            return;
+        }
+        let next_key = next
+            .sealed
+            .iter()
+            .find(|it| it.name == SealedSecret::DATA_KEY);
+        if let Some((current, next)) = self.sealed.get(SealedSecret::DATA_KEY).zip(next_key)
+            && current.sealed_by != next.sealed_by
+        {
+            self.rotations.secrets = self.log_index;
+        }
+        let next_root = next.roots.iter().find(|it| it.phase() == RootPhase::Active);
+        if let Some((current, next)) = self.mesh.active_root().zip(next_root)
+            && current.certificate != next.certificate
+        {
+            self.rotations.root = self.log_index;
+        }
     }
 
     /// Updates the retired roots before `next` replaces the current ones.

@@ -35,6 +35,7 @@ impl State {
             skipped: 0,
         };
         next.state.observed_term = command.term;
+        next.state.pod_checkpoint = command.pod_checkpoint.or(next.state.pod_checkpoint);
         next.apply_batch(command);
         let (services, settings_changed) = (next.services, next.settings_changed);
         let (changed, skipped) = (next.changed, next.skipped);

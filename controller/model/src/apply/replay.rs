@@ -35,6 +35,8 @@ pub(crate) enum OldRule {
     AssignmentsOutlastPolicies,
     /// A `Workload` whose sidecar stops is not recorded, and so becomes a plaintext endpoint.
     StoppedHostsAreForgotten,
+    /// The rotations since the last backup are not recorded.
+    RotationsAreNotRecorded,
 }
 
 impl OldRule {
@@ -51,7 +53,7 @@ impl OldRule {
             | Self::PeerTrustIsNotCarried
             | Self::ImportsLoseTheirAddresses => 4,
             Self::RetiredRootsAreDiscarded | Self::AssignmentsOutlastPolicies => 5,
-            Self::StoppedHostsAreForgotten => 6,
+            Self::StoppedHostsAreForgotten | Self::RotationsAreNotRecorded => 6,
         }
     }
 }

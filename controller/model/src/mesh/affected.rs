@@ -168,7 +168,7 @@ impl Affected {
         policies.extend(
             services
                 .iter()
-                .flat_map(|service| mesh.policies_guarding(service)),
+                .flat_map(|service| mesh.specific_policies_guarding(service)),
         );
         policies.retain(|key| mesh.server_policy(key).is_some());
         policies.into_iter().cloned().collect()

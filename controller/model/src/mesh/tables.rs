@@ -69,7 +69,7 @@ macro_rules! declare_tables {
 
             /// Stores an object. Returns whether it already existed.
             pub(super) fn put(&mut self, object: AnyObject, stored: StoredObject<'_>) -> bool {
-                match object { $(AnyObject::$kind(it) => put(&mut self.$table, it, stored),)* }
+                match object { $(AnyObject::$kind(it) => put(&mut self.$table, &it, stored),)* }
             }
 
             /// Removes an object. Returns whether it existed.
@@ -197,18 +197,30 @@ fn stored<S>(entry: &ObjectEntry<S>) -> StoredObject<'_> {
     }
 }
 
-fn put<S: Spec>(
-    table: &mut ObjectTable<S>,
-    object: Arc<Object<S>>,
-    stored: StoredObject<'_>,
-) -> bool {
+fn put<S: Spec>(table: &mut ObjectTable<S>, object: &Object<S>, stored: StoredObject<'_>) -> bool {
     let name = Name::new(&*object.metadata.namespace, &*object.metadata.name);
     let entry = ObjectEntry {
-        object: Arc::unwrap_or_clone(object),
+        // A parsed list has space for at least four entries, and a copy has no spare capacity. That
+        // saves two thirds of the memory of a typical route or policy.
+        object: object.clone(),
         json: stored.json.clone(),
         changed_at: stored.changed_at,
         created_at: stored.created_at,
         author: stored.author.clone(),
     };
     table.insert(name, Arc::new(entry)).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{TestLog, service};
+
+    #[test]
+    fn a_stored_object_has_no_spare_capacity() {
+        let mut log = TestLog::new();
+        log.put(&service("web"));
+        let services = log.state.mesh().services().values();
+        let capacities = services.map(|entry| entry.object.spec.ports.capacity());
+        assert_eq!(Vec::from_iter(capacities), [1]);
+    }
 }

@@ -126,7 +126,8 @@ impl Mesh {
             return rivals;
         };
         for workload in self.distinct_servers(policy) {
-            let mut policies = self.server_policies_among(self.policies_selecting(&workload));
+            let mut policies =
+                self.server_policies_among(self.specific_policies_selecting(&workload));
             policies.retain(verifies_port);
             let targeted = policies.iter().map(|it| self.explicit_ports(it, &workload));
             let targeted: Vec<BTreeSet<u16>> = targeted.collect();

@@ -71,9 +71,10 @@ impl<'a> WorkloadPolicies<'a> {
 }
 
 impl Mesh {
-    /// Returns a workload's own policies, and those that are extended to it.
-    pub fn policies_of(&self, workload: &Name) -> WorkloadPolicies<'_> {
-        let own = self.server_policies_among(self.policies_selecting(workload));
+    /// Returns a workload's own policies and those that are extended to it, without the blanket
+    /// policies. Those neither extend nor block an extension.
+    pub fn specific_policies_of(&self, workload: &Name) -> WorkloadPolicies<'_> {
+        let own = self.server_policies_among(self.specific_policies_selecting(workload));
         let mut extended = Vec::new();
         for hop in self.extensible_hops_to(workload) {
             for policy in self.policies_extended_by(&hop) {
@@ -96,9 +97,9 @@ impl Mesh {
     }
 
     /// Returns at least the policies that apply to a Service's endpoints by their target or by
-    /// extension, and those without a selector.
-    pub fn policies_at(&self, service: &Name) -> Vec<ServerPolicy<'_>> {
-        let mut keys = self.policies_guarding(service);
+    /// extension, and those without a selector. Omits the blanket policies.
+    pub fn specific_policies_at(&self, service: &Name) -> Vec<ServerPolicy<'_>> {
+        let mut keys = self.specific_policies_guarding(service);
         for route in self.related(&Relation::RoutesTo(service.clone())) {
             keys.extend(self.policies_targeting(route));
         }
@@ -106,7 +107,7 @@ impl Mesh {
             for hop in self.hops_to(service) {
                 keys.extend(
                     hop.services()
-                        .flat_map(|source| self.policies_guarding(source)),
+                        .flat_map(|source| self.specific_policies_guarding(source)),
                 );
             }
         }
@@ -118,7 +119,7 @@ impl Mesh {
     fn policies_extended_by(&self, hop: &Hop) -> Vec<ServerPolicy<'_>> {
         let guarding = hop
             .services()
-            .flat_map(|service| self.policies_guarding(service));
+            .flat_map(|service| self.specific_policies_guarding(service));
         let mut policies = self.server_policies_among(guarding);
         policies.retain(|policy| self.is_extended(policy) && self.can_extend(policy, hop));
         policies

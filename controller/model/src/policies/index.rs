@@ -1,13 +1,16 @@
 //! The indexes between policies, routes and Services. Derived, never stored.
 //!
-//! An object's entries depend only on that object, so a write updates no others. The lookups return
-//! candidates: all that can apply, and few others. The caller then evaluates the exact relation.
+//! An object's entries depend only on that object, and a policy's also on the selector of the
+//! Service that it targets. The lookups return candidates: all that can apply, and few others. The
+//! caller then evaluates the exact relation. They omit the [blanket policies](super::blanket).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::policy_attachment::target_key;
 use super::server_policy::ServerPolicy;
-use crate::kinds::{Failover, Spec};
+use crate::kinds::{Failover, ServiceSpec, Spec};
+use crate::mesh::ObjectEntry;
 use crate::multimap::{self, MultiMap};
 use crate::services::selectors::SelectorIndex;
 use crate::{Kind, Mesh, Name, ObjectKey, ObjectTable, references};
@@ -17,6 +20,9 @@ pub(crate) struct PolicyIndex {
     objects: MultiMap<Relation, ObjectKey>,
     /// The server policies without a target, by their `matchLabels`.
     selectors: SelectorIndex<ObjectKey>,
+    /// The server policies that target a Service, by its selector. Thousands of Services may share
+    /// a selector, so a lookup must not visit them.
+    target_selectors: SelectorIndex<ObjectKey>,
 }
 
 /// A property by which objects are looked up.
@@ -30,6 +36,8 @@ pub(crate) enum Relation {
     RefersTo(Name),
     /// A policy of this namespace may be extended to the backends of routes.
     ExtendedIn(String),
+    /// A blanket policy covers this namespace.
+    BlanketIn(String),
     /// A `TrafficPolicy` of this namespace fails over.
     FailsOverIn(String),
 }
@@ -67,7 +75,7 @@ impl Mesh {
     }
 
     /// Returns the policies without a target whose `matchLabels` are among these labels.
-    pub(crate) fn policies_matching(
+    pub(crate) fn specific_policies_matching(
         &self,
         namespace: &str,
         labels: &BTreeMap<String, String>,
@@ -76,10 +84,11 @@ impl Mesh {
     }
 
     /// Returns the policies whose own target or selector may include a workload.
-    pub fn policies_selecting(&self, workload: &Name) -> BTreeSet<&ObjectKey> {
+    pub fn specific_policies_selecting(&self, workload: &Name) -> BTreeSet<&ObjectKey> {
         let namespace = &workload.namespace;
-        let mut found =
-            BTreeSet::from_iter(self.policies_matching(namespace, &self.indexed_labels(workload)));
+        let mut found = BTreeSet::from_iter(
+            self.specific_policies_matching(namespace, &self.indexed_labels(workload)),
+        );
         for service in self.services_of(workload) {
             for route in self.related(&Relation::RoutesTo(service.clone())) {
                 found.extend(self.policies_targeting(route));
@@ -92,17 +101,14 @@ impl Mesh {
 
     /// Returns the server policies that may protect the calls to a Service, whichever workloads it
     /// has. Callers must ignore policies of other kinds, which the result may include.
-    pub fn policies_guarding(&self, service: &Name) -> BTreeSet<&ObjectKey> {
-        let mut found = BTreeSet::new();
-        let mut supersets = vec![service];
-        // Thousands of Services may share a selector, and most namespaces have no such policy.
-        let spec = self.service(service);
-        if let Some(spec) = spec.filter(|_| self.has_server_policies(&service.namespace)) {
-            found.extend(self.policies_matching(&service.namespace, &spec.selector));
-            supersets.extend(self.services_selecting(&service.namespace, &spec.selector));
-        }
-        for superset in supersets {
-            found.extend(self.policies_targeting(&ObjectKey::new(Kind::Service, superset.clone())));
+    pub fn specific_policies_guarding(&self, service: &Name) -> BTreeSet<&ObjectKey> {
+        let key = ObjectKey::new(Kind::Service, service.clone());
+        let mut found = BTreeSet::from_iter(self.policies_targeting(&key));
+        if let Some(spec) = self.service(service) {
+            let index = &self.policy_index;
+            for selectors in [&index.selectors, &index.target_selectors] {
+                found.extend(selectors.matching(&service.namespace, &spec.selector));
+            }
         }
         for route in self.attached_routes(service) {
             found.extend(self.policies_targeting(route));
@@ -110,7 +116,7 @@ impl Mesh {
         found
     }
 
-    /// The inverse of [`Self::policies_guarding`].
+    /// The inverse of [`Self::specific_policies_guarding`]. It also evaluates `matchExpressions`.
     pub fn services_guarded_by(&self, policy: &ServerPolicy<'_>) -> Vec<Name> {
         match policy
             .target()
@@ -118,7 +124,7 @@ impl Mesh {
         {
             Some(target) if target.kind() == Kind::Service => self.with_subsets(&target.name),
             Some(route) => self.services_routed_by(&route),
-            None => self.services_within(&policy.name.namespace, policy.match_labels()),
+            None => self.matching_services(&policy.name.namespace, policy.selector()),
         }
     }
 
@@ -130,6 +136,10 @@ impl Mesh {
                 .selectors
                 .insert(&key.name.namespace, &labels, key);
         }
+        for (policy, service) in self.targeted_services(key) {
+            let index = &mut self.policy_index.target_selectors;
+            index.insert(&key.name.namespace, &service.object.spec.selector, &policy);
+        }
     }
 
     pub(crate) fn unindex_for_policies(&mut self, key: &ObjectKey) {
@@ -140,14 +150,37 @@ impl Mesh {
                 .selectors
                 .remove(&key.name.namespace, &labels, key);
         }
+        for (policy, service) in self.targeted_services(key) {
+            let index = &mut self.policy_index.target_selectors;
+            index.remove(&key.name.namespace, &service.object.spec.selector, &policy);
+        }
+    }
+
+    /// Returns each pair of a server policy and its target that an object is part of, if the target
+    /// is a Service with a selector.
+    fn targeted_services(
+        &self,
+        key: &ObjectKey,
+    ) -> Vec<(ObjectKey, Arc<ObjectEntry<ServiceSpec>>)> {
+        let candidates = match key.kind() {
+            Kind::Service => self.policies_targeting(key),
+            _ => vec![key],
+        };
+        let mut pairs = Vec::new();
+        for policy in self.server_policies_among(candidates) {
+            if let Some(target) = policy.service_target()
+                && let Some(service) = self.services().get(&target_key(policy.name, target).name)
+                && !service.object.spec.selector.is_empty()
+            {
+                pairs.push((policy.key(), Arc::clone(service)));
+            }
+        }
+        pairs
     }
 
     fn indexed_selector(&self, key: &ObjectKey) -> Option<BTreeMap<String, String>> {
         let policy = self.server_policy(key)?;
-        policy
-            .target()
-            .is_none()
-            .then(|| policy.match_labels().clone())
+        (policy.target().is_none() && !policy.is_blanket()).then(|| policy.match_labels().clone())
     }
 
     /// Returns the object that a policy of any kind targets, as [`Self::policies_targeting`] names
@@ -184,6 +217,9 @@ impl Mesh {
             .is_some_and(|policy| policy.is_extensible())
         {
             found.push(Relation::ExtendedIn(key.name.namespace.clone()));
+        }
+        if self.server_policy(key).is_some_and(|it| it.is_blanket()) {
+            found.push(Relation::BlanketIn(key.name.namespace.clone()));
         }
         if specs(self.traffic_policies(), [key]).any(|(_, spec)| spec.failover != Failover::None) {
             found.push(Relation::FailsOverIn(key.name.namespace.clone()));

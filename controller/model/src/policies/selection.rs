@@ -1,8 +1,8 @@
 //! Resolves a policy's `selector` and `ports`. Each workload must be in the policy's namespace.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::kinds::{Action, PortRef, WorkloadSelection};
+use crate::kinds::{Action, LabelSelector, PortRef, WorkloadSelection};
 use crate::{Mesh, Name, in_namespace, specs};
 
 impl Mesh {
@@ -12,9 +12,9 @@ impl Mesh {
         namespace: &str,
         selection: WorkloadSelection<'_>,
     ) -> Vec<Name> {
-        let mut found = match selection.selector {
-            Some(it) if !it.match_labels.is_empty() => self.select(namespace, &it.match_labels),
-            _ => {
+        let mut found = match selection.selector.and_then(LabelSelector::required_labels) {
+            Some(sets) => union(sets.iter().map(|labels| self.select(namespace, labels))),
+            None => {
                 let declared = in_namespace(self.workloads(), namespace).map(|(name, _)| name);
                 let registered = in_namespace(self.instances(), namespace)
                     .filter(|(_, entry)| entry.instance.slice_service().is_none())
@@ -24,6 +24,27 @@ impl Mesh {
             }
         };
         found.retain(|workload| self.has_labels(selection, workload));
+        found
+    }
+
+    /// Returns the sorted Services whose selector alone would give a workload matching labels.
+    pub(super) fn matching_services(
+        &self,
+        namespace: &str,
+        selector: Option<&LabelSelector>,
+    ) -> Vec<Name> {
+        let sets = selector.and_then(LabelSelector::required_labels);
+        let sets = sets.unwrap_or_else(|| vec![BTreeMap::new()]);
+        let mut found = union(
+            sets.iter()
+                .map(|labels| self.services_within(namespace, labels)),
+        );
+        if let Some(selector) = selector {
+            found.retain(|name| {
+                self.service(name)
+                    .is_some_and(|it| selector.matches(&it.selector))
+            });
+        }
         found
     }
 
@@ -114,7 +135,8 @@ impl Mesh {
     /// Returns the first policy that requires mTLS on a port. `None` means the ports that no policy
     /// lists.
     pub fn mtls_policy(&self, workload: &Name, port: Option<u16>) -> Option<&Name> {
-        let mut keys = self.policies_matching(&workload.namespace, &self.indexed_labels(workload));
+        let mut keys =
+            self.specific_policies_matching(&workload.namespace, &self.indexed_labels(workload));
         keys.sort();
         let found = specs(self.authorization_policies(), keys).find(|(_, spec)| {
             spec.action == Action::RequireMtls && self.covers_port(spec.selection(), workload, port)
@@ -125,5 +147,54 @@ impl Mesh {
     fn has_labels(&self, selection: WorkloadSelection<'_>, workload: &Name) -> bool {
         let selector = selection.selector;
         selector.is_none_or(|it| it.matches(&self.indexed_labels(workload)))
+    }
+}
+
+/// Merges sorted lists of names.
+fn union(lists: impl Iterator<Item = Vec<Name>>) -> Vec<Name> {
+    let mut names = Vec::from_iter(lists.flatten());
+    names.sort();
+    names.dedup();
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+    use crate::testing::{TestLog, instance, service};
+    use crate::{Command, Instance};
+
+    #[test]
+    fn expressions_find_only_the_workloads_and_services_that_match() {
+        let mut log = TestLog::new();
+        for app in ["a", "b", "c"] {
+            log.put(&service(app)).into_result().unwrap();
+            log.run(Command::Register(Instance {
+                labels: [("app".to_owned(), app.to_owned())].into(),
+                ..instance(app, 1)
+            }));
+        }
+        let mesh = log.state.mesh();
+        for (operator, values, expected) in [
+            ("In", &["c", "a", "c", "x"][..], &["a", "c"][..]),
+            ("NotIn", &["a"], &["b", "c"]),
+            ("DoesNotExist", &[], &[]),
+        ] {
+            let requirement =
+                serde_json::json!({"key": "app", "operator": operator, "values": values});
+            let selector = LabelSelector {
+                match_labels: BTreeMap::new(),
+                match_expressions: vec![serde_json::from_value(requirement).unwrap()],
+            };
+            let selection = WorkloadSelection {
+                selector: Some(&selector),
+                ports: &[],
+            };
+            let expected = Vec::from_iter(expected.iter().map(|name| Name::new("default", *name)));
+            assert_eq!(mesh.matching_workloads("default", selection), expected);
+            assert_eq!(mesh.matching_services("default", Some(&selector)), expected);
+        }
     }
 }

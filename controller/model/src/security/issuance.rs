@@ -6,7 +6,11 @@ use imbl::OrdMap;
 use prost::Message;
 use std::sync::Arc;
 
+use crate::heap::{allocated, arc_bytes, tree_entry_bytes};
 use crate::{Root, codec::sha256};
+
+/// Five SHA-256 digests, and the reference count of their buffer.
+const PACKED_DIGEST_BYTES: usize = allocated(5 * 32) + allocated(3 * size_of::<usize>());
 
 /// The record of one certificate. Fields and tags match `maille.v1.IssuanceRecord`.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -77,16 +81,47 @@ impl IssuanceRecord {
         bytes.extend_from_slice(&unhashed.encode_to_vec());
         Bytes::copy_from_slice(&sha256(&bytes))
     }
+
+    /// Moves the digests into one buffer. Decoded ones share that of their whole batch.
+    fn pack_digests(&mut self) {
+        let digests = [
+            &mut self.leaf_sha256,
+            &mut self.key_sha256,
+            &mut self.previous,
+            &mut self.hash,
+            &mut self.root_sha256,
+        ];
+        let mut packed = Bytes::from(digests.each_ref().map(|digest| &digest[..]).concat());
+        for digest in digests {
+            *digest = packed.split_to(digest.len());
+        }
+    }
+
+    /// Returns the memory of a record with packed digests, and of its entry in the log.
+    fn heap_bytes(&self) -> usize {
+        let texts = [
+            &self.spiffe_id,
+            &self.serial,
+            &self.controller,
+            &self.reason,
+            &self.workload,
+        ];
+        let text_bytes: usize = texts.iter().map(|text| allocated(text.len())).sum();
+        let entry_bytes = tree_entry_bytes::<(u64, Arc<Self>)>() + arc_bytes::<Self>();
+        entry_bytes + text_bytes + PACKED_DIGEST_BYTES
+    }
 }
 
 /// The live part of the issuance log: the head of the chain, and all records from the first
-/// unexpired one.
+/// unexpired one. Revocation and the removal of a root need each of them, so none is dropped early.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct IssuanceLog {
     pub(crate) count: u64,
     pub(crate) head: Bytes,
     pub(crate) restored_after: u64,
     pub(crate) records: OrdMap<u64, Arc<IssuanceRecord>>,
+    /// The memory of `records`.
+    bytes: usize,
 }
 
 impl IssuanceLog {
@@ -105,6 +140,22 @@ impl IssuanceLog {
         &self.head
     }
 
+    /// Returns the number of retained records.
+    pub fn live_count(&self) -> usize {
+        self.records.len()
+    }
+
+    /// Returns the memory of the retained records.
+    pub const fn live_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the number of the first retained record, or of the next one if none is retained.
+    pub fn first_live(&self) -> u64 {
+        let first = self.records.get_min();
+        first.map_or(self.count + 1, |(number, _)| *number)
+    }
+
     /// Returns the retained records from this number on, in order.
     pub fn records_from(&self, number: u64) -> impl Iterator<Item = &Arc<IssuanceRecord>> {
         self.records.range(number..).map(|(_, record)| record)
@@ -117,8 +168,15 @@ impl IssuanceLog {
         record.hash = record.expected_hash();
         self.count = record.number;
         self.head = record.hash.clone();
-        self.records.insert(record.number, Arc::new(record));
+        self.insert(record);
         self.count
+    }
+
+    /// Retains a record that is already numbered and chained.
+    pub(crate) fn insert(&mut self, mut record: IssuanceRecord) {
+        record.pack_digests();
+        self.bytes += record.heap_bytes();
+        self.records.insert(record.number, Arc::new(record));
     }
 
     /// Drops expired records from the front only, so that the retained chain has no gaps.
@@ -127,6 +185,7 @@ impl IssuanceLog {
             match self.records.get_min() {
                 Some((number, record)) if record.not_after < now_seconds => {
                     let number = *number;
+                    self.bytes -= record.heap_bytes();
                     self.records.remove(&number);
                 }
                 _ => return,

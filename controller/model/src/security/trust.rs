@@ -74,6 +74,20 @@ pub struct SealedSecret {
     pub blob: Bytes,
 }
 
+impl SealedSecret {
+    /// The name of the data key, which the cluster's key-encryption key seals.
+    pub const DATA_KEY: &str = "data-key";
+}
+
+/// The rotations that the last backup predates, each as its log index, or 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Rotations {
+    /// Another key-encryption key came into use. Controllers then delete the backup's key.
+    pub secrets: u64,
+    /// Another root became the active one. A restore would then lock the hosts out.
+    pub root: u64,
+}
+
 /// A controller's issuing certificate.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Issuer {

@@ -69,8 +69,8 @@ pub struct Instance {
     #[prost(uint64, tag = "9")]
     pub generation: u64,
     /// The listeners of the workload's Envoy.
-    #[prost(message, optional, tag = "10")]
-    pub envoy: Option<EnvoyListeners>,
+    #[prost(message, optional, boxed, tag = "10")]
+    pub envoy: Option<Box<EnvoyListeners>>,
     /// For a pod, which may listen on any port: the health of unlisted ports. `None` if there are
     /// none.
     #[prost(enumeration = "Health", optional, tag = "11")]

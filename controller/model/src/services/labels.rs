@@ -1,4 +1,4 @@
-//! The labels of instances, and the index that finds workloads by label.
+//! The labels of instances, and the indexes that find workloads and Services by label.
 //!
 //! The replicas of a workload have equal labels. The index stores each distinct set once, so a
 //! further replica costs one entry however many labels it has.
@@ -67,6 +67,10 @@ impl LabelKey {
         let parts = [namespace.as_bytes(), key.as_bytes(), value.as_bytes()];
         Self(parts.join(&Self::SEPARATOR).into())
     }
+
+    fn all(namespace: &str, labels: &BTreeMap<String, String>) -> impl Iterator<Item = Self> {
+        labels.iter().map(move |label| Self::new(namespace, label))
+    }
 }
 
 /// The labels that some workloads of one namespace have in common.
@@ -91,7 +95,7 @@ impl LabelSet {
 
     fn keys(&self) -> impl Iterator<Item = LabelKey> {
         let (namespace, labels) = &*self.content;
-        labels.iter().map(|label| LabelKey::new(namespace, label))
+        LabelKey::all(namespace, labels)
     }
 }
 
@@ -146,6 +150,35 @@ impl LabelIndex {
             .collect();
         names.sort();
         names
+    }
+}
+
+/// The Services whose selector has each label. Unlike a [`LabelIndex`], it holds no copy of the
+/// selectors, because few Services share one. Derived, never stored.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct SelectorLabelIndex(MultiMap<LabelKey, Arc<Name>>);
+
+impl SelectorLabelIndex {
+    pub(crate) fn insert(&mut self, service: &Name, selector: &BTreeMap<String, String>) {
+        let keys = LabelKey::all(&service.namespace, selector);
+        multimap::insert(&mut self.0, keys, &Arc::new(service.clone()));
+    }
+
+    pub(crate) fn remove(&mut self, service: &Name, selector: &BTreeMap<String, String>) {
+        let keys = LabelKey::all(&service.namespace, selector);
+        multimap::remove(&mut self.0, keys, &Arc::new(service.clone()));
+    }
+
+    /// Returns the sorted Services whose selector has all these labels, or none without labels.
+    pub(crate) fn select(&self, namespace: &str, labels: &BTreeMap<String, String>) -> Vec<Name> {
+        let sets = LabelKey::all(namespace, labels).map(|key| self.0.get(&key));
+        let sets: Vec<_> = sets.collect::<Option<_>>().unwrap_or_default();
+        let rarest = sets.iter().copied().min_by_key(|services| services.len());
+        let candidates = rarest.into_iter().flatten();
+        candidates
+            .filter(|service| sets.iter().all(|services| services.contains(service)))
+            .map(|service| Name::clone(service))
+            .collect()
     }
 }
 
@@ -210,6 +243,23 @@ mod tests {
                 change(&mut mesh, 1, name, Labels::default());
             }
             assert_eq!(mesh, Mesh::default());
+        }
+
+        #[test]
+        fn the_services_with_some_labels_equal_a_scan(selectors: Vec<u8>, wanted: u8) {
+            let mut index = SelectorLabelIndex::default();
+            let mut expected = Vec::new();
+            for (number, selector) in selectors.into_iter().enumerate() {
+                let name = Name::new("a", format!("{number:03}"));
+                index.insert(&name, &labels(selector));
+                if number % 3 == 0 {
+                    index.remove(&name, &labels(selector));
+                } else if selects(&labels(wanted), &labels(selector)) {
+                    expected.push(name);
+                }
+            }
+            assert_eq!(index.select("a", &labels(wanted)), expected);
+            assert_eq!(index.select("b", &labels(wanted)), []);
         }
     }
 

@@ -13,15 +13,11 @@ const TERMINATOR: u8 = 0xff;
 
 /// The owners of selectors. An empty selector is found for all labels. Derived, never stored.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct SelectorIndex<V: Ord>(MultiMap<Vec<u8>, V>);
+pub struct SelectorIndex<V: Ord>(MultiMap<Vec<u8>, V>);
 
 impl<V: Ord + Clone> SelectorIndex<V> {
-    pub(crate) fn insert(
-        &mut self,
-        namespace: &str,
-        selector: &BTreeMap<String, String>,
-        owner: &V,
-    ) {
+    /// Adds the selector of an owner in a namespace.
+    pub fn insert(&mut self, namespace: &str, selector: &BTreeMap<String, String>, owner: &V) {
         multimap::insert(&mut self.0, [key(namespace, selector)], owner);
     }
 
@@ -35,7 +31,7 @@ impl<V: Ord + Clone> SelectorIndex<V> {
     }
 
     /// Returns the owners of a namespace's selectors that require nothing but some of `labels`.
-    pub(crate) fn matching(&self, namespace: &str, labels: &BTreeMap<String, String>) -> Vec<&V> {
+    pub fn matching(&self, namespace: &str, labels: &BTreeMap<String, String>) -> Vec<&V> {
         let mut found = Vec::new();
         let mut branches = vec![(key(namespace, &BTreeMap::new()), labels.iter())];
         while let Some((prefix, mut unused)) = branches.pop() {

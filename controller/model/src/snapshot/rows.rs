@@ -5,7 +5,7 @@ use crate::security::trust_domain::AddedDomains;
 use crate::services::vip::Vip;
 use bytes::Bytes;
 
-use crate::{Instance, K8sSource, Name, ObjectKey, Root, RootRequest};
+use crate::{Instance, K8sSource, Name, ObjectKey, PodCheckpoint, Root, RootRequest};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct MeshRow {
@@ -98,6 +98,13 @@ pub(super) struct StateRow {
     pub(super) retired_roots: Vec<Root>,
     #[prost(uint64, tag = "14")]
     pub(super) restored_after: u64,
+    /// From feature level 6, as are the next two.
+    #[prost(message, optional, tag = "15")]
+    pub(super) pod_checkpoint: Option<PodCheckpoint>,
+    #[prost(uint64, tag = "16")]
+    pub(super) secrets_rotated_at: u64,
+    #[prost(uint64, tag = "17")]
+    pub(super) root_rotated_at: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -136,7 +136,7 @@ fn retried_write_is_applied_once_with_the_same_response() {
         log.state.mesh().services().is_empty(),
         "a repeated write must not be applied again"
     );
-    assert_eq!(log.state.cached_result("cli-1", 1), Some(&first));
+    assert_eq!(log.state.cached_result("cli-1", 1), Some(first));
     log.run_as("cli-1", 2, puts(&service("web")))
         .into_result()
         .unwrap();

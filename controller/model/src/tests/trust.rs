@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use prost::Message;
+use xds_api::node::{LEVEL, OLDEST_SERVED_LEVEL};
 
 use crate::testing::TestLog;
 use crate::{
-    ApplyResult, Command, IssuanceRecord, RejectionCode, Root, RootPhase,
+    ApplyResult, Command, IssuanceRecord, RejectionCode, Root, RootPhase, SealedSecret, State,
     command::{Issue, IssueCertificate, SetTrust},
 };
 
@@ -108,4 +109,48 @@ fn exactly_one_root_is_active() {
     );
     set_roots(&mut log, &[active.clone(), prepared]).unwrap();
     assert_eq!(log.state.mesh().active_root(), Some(&active));
+}
+
+/// Sets the roots, and a data key that the key-encryption key `kek` seals.
+fn set_trust(log: &mut TestLog, kek: &str, roots: &[(u8, RootPhase)]) {
+    let data_key = SealedSecret {
+        name: SealedSecret::DATA_KEY.to_owned(),
+        sealed_by: kek.to_owned(),
+        ..SealedSecret::default()
+    };
+    let roots = roots.iter().map(|(byte, phase)| root(*byte, *phase));
+    let trust = SetTrust {
+        expected_revision: log.state.trust_revision(),
+        roots: roots.collect(),
+        sealed: vec![data_key],
+    };
+    outcome(log.run(Command::SetTrust(trust))).unwrap();
+}
+
+/// Returns whether the last backup predates the secrets and the root, also after a restart.
+fn outdated(state: &State) -> [bool; 2] {
+    let snapshot: Vec<u8> = state.encode().flatten().collect();
+    let rotations = State::decode(&snapshot[..]).unwrap().rotations();
+    assert_eq!(rotations, state.rotations());
+    [rotations.secrets > 0, rotations.root > 0]
+}
+
+#[test]
+fn a_rotation_outdates_the_last_backup_until_the_next_one() {
+    use RootPhase::{Active, Prepared, Retiring};
+    for (level, is_recorded) in [(OLDEST_SERVED_LEVEL, false), (LEVEL, true)] {
+        let mut log = TestLog::at_level(level);
+        set_trust(&mut log, "old", &[(1, Active)]);
+        set_trust(&mut log, "old", &[(1, Active), (2, Prepared)]);
+        assert_eq!(outdated(&log.state), [false, false]);
+        set_trust(&mut log, "old", &[(1, Retiring), (2, Active)]);
+        assert_eq!(outdated(&log.state), [false, is_recorded]);
+        set_trust(&mut log, "new", &[(1, Retiring), (2, Active)]);
+        assert_eq!(outdated(&log.state), [is_recorded; 2]);
+        assert_eq!(outdated(&log.state.restored("other", 0)), [false, false]);
+
+        outcome(log.run(Command::RecordBackup)).unwrap();
+        set_trust(&mut log, "new", &[(2, Active)]);
+        assert_eq!(outdated(&log.state), [false, false]);
+    }
 }

@@ -15,7 +15,7 @@ use crate::probe::{Probe, new_head};
 use crate::unknowns::{ANY_ID, ANY_REST, Unknowns};
 use controller_model::gateway::ListenerProtocol;
 use controller_model::gateway::{ResolvedGateway, resolve};
-use controller_model::{Kind, Mesh, MeshChange, MeshMode, Name};
+use controller_model::{Instance, Kind, Mesh, MeshChange, MeshMode, Name};
 use controller_xds::served_gateway;
 use xds_api::match_scope::narrower_hostname;
 
@@ -36,6 +36,8 @@ pub(super) enum Replay {
 pub(super) struct Replays<'a> {
     mesh: &'a Mesh,
     clients: HashMap<Party, Option<Client>>,
+    /// By namespace and name of their owner.
+    pods: HashMap<(&'a str, &'a str), Vec<&'a Instance>>,
     gateways: HashMap<Name, Option<ResolvedGateway>>,
     /// The hostnames of the routes that the change writes. A wildcard's flow may have one of them.
     changed_hosts: BTreeSet<&'a str>,
@@ -51,7 +53,15 @@ impl<'a> Replays<'a> {
                 _ => None,
             });
         let hostnames = changed.flat_map(|it| after.hostnames_of(&it));
+        let mut pods = HashMap::<_, Vec<_>>::new();
+        for (name, entry) in mesh.instances() {
+            if let Some(owner) = &entry.instance.owner {
+                let key = (name.namespace.as_str(), owner.name.as_str());
+                pods.entry(key).or_default().push(&entry.instance);
+            }
+        }
         Self {
+            pods,
             changed_hosts: hostnames.map(String::as_str).collect(),
             mesh,
             clients: HashMap::new(),
@@ -163,6 +173,7 @@ impl<'a> Replays<'a> {
 
     fn client(&mut self, party: &Party) -> Option<Client> {
         let mesh = self.mesh;
+        let pods = &self.pods;
         let find = || match party.kind() {
             PartyKind::Workload => {
                 let is_owned = !party.owner_name.is_empty();
@@ -176,7 +187,8 @@ impl<'a> Replays<'a> {
                     }
                     .clone(),
                 };
-                Client::of_selector(mesh, &selector)
+                let owned = pods.get(&(selector.namespace.as_str(), selector.name.as_str()));
+                Client::among(mesh, &selector, owned.into_iter().flatten().copied())
             }
             PartyKind::ServiceAccount => Client::of_identity(mesh, &party.identity),
             PartyKind::Address => Some(Client {

@@ -258,9 +258,9 @@ impl Walk<'_, '_> {
 
     /// Records the rule by which the traffic statistics count the branch.
     fn note_call(&mut self, branch: &Branch, rule: &str, backends: &[Backend]) {
-        let service = backends.iter().find_map(|it| parse_cluster(&it.cluster));
-        self.trace.call =
-            service.map(|(it, _)| Call::to_route(rule, &it.namespace, branch.request()));
+        let ports = backends.iter().filter_map(|it| parse_cluster(&it.cluster));
+        let services = ports.map(|(service, _)| service).collect();
+        self.trace.call = Call::to_route(rule, services, branch.request());
     }
 
     fn introduce_listener(&mut self, branch: &Branch, edge: &Edge<'_>) {

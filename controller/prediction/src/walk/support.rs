@@ -27,11 +27,9 @@ impl super::Sender {
 }
 
 impl Walk<'_, '_> {
-    /// Warns if a workload's proxy may not have the configuration that the others have.
+    /// Records a workload's proxy, and warns if a rollout decides which configuration it has.
     pub(super) fn note_state(&mut self, workload: &Name, view: View) {
-        if let Some(text) = self.context.proxies.lag(workload) {
-            self.trace.warn(text);
-        }
+        self.trace.workloads.insert(workload.clone());
         if self.configs.base.rollout().is_some() {
             let state = if view.is_staged {
                 "has"

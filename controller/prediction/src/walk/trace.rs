@@ -1,5 +1,8 @@
 //! The record of a prediction, and the state of one of its branches.
 
+use std::collections::BTreeSet;
+
+use controller_model::Name;
 use http::StatusCode;
 use http::request::Parts;
 use proxy_rules::failure::Failure;
@@ -97,6 +100,8 @@ pub(crate) struct Trace {
     pub(crate) undecided: Vec<String>,
     pub(crate) required_tokens: RequiredTokens,
     pub(crate) call: Option<Call>,
+    /// The workloads whose proxies handle the traffic.
+    pub(crate) workloads: BTreeSet<Name>,
 }
 
 impl Trace {

@@ -10,15 +10,16 @@ use bytes::Bytes;
 use futures_util::{Stream, stream};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use xds_api::snapshot_file::SnapshotEncoder;
 
 use crate::storage::issuance_archive::{BATCH_SIZE, scan_records};
-use crate::storage::state_machine::snapshot_header;
+use crate::storage::state_machine::{run_blocking, snapshot_header};
 use crate::types::log_id;
 use crate::{Consistency, Raft};
 use controller_core::consensus::ConsensusError;
 use controller_model::{IssuanceRecord, State};
 use controller_store::log::Position;
-use controller_store::snapshot::{SnapshotEncoder, SnapshotHeader};
+use controller_store::snapshot::SnapshotHeader;
 use controller_store::table::Tables;
 
 const CHUNK_BYTES: usize = 256 << 10;
@@ -31,6 +32,10 @@ pub struct Backup {
     pub state: Arc<State>,
     /// Whether it may lack acknowledged writes, because no quorum confirmed it.
     pub is_stale: bool,
+    /// The newest issuance record that it lacks, unless that one has been pruned.
+    pub last_missing_record: Option<u64>,
+    /// The archived records that it includes.
+    archived: Range<u64>,
     header: SnapshotHeader,
     tables: Arc<Tables>,
 }
@@ -57,7 +62,20 @@ impl Raft {
             leader: core.node,
             index: state.log_index(),
         };
+        let first_live = state.issuance().first_live();
+        // Read before the scan, because a refill clears the marker when it adds older records.
+        let may_lack_oldest = core.stores.incomplete.is_set();
+        let tables = core.stores.tables.clone();
+        let scanning = run_blocking(move || find_archived(&tables, first_live));
+        // The state matters more than the archive, so an unreadable one is omitted.
+        let (archived, has_gap) = scanning.await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the issuance archive; the backup omits it");
+            (first_live..first_live, true)
+        });
+        let lacks_records = archived.start > 1 && (has_gap || may_lack_oldest);
         Ok(Backup {
+            last_missing_record: lacks_records.then_some(archived.start - 1),
+            archived,
             header: snapshot_header(
                 &self.0.settings.cluster,
                 &state,
@@ -88,62 +106,51 @@ impl Backup {
 
     pub(crate) fn write_to(&self, output: impl Write) -> io::Result<()> {
         let mut scanned = Ok(());
-        let mut encoder = SnapshotEncoder::new(output, &self.header)?;
-        for chunk in self
-            .state
-            .encode_backup(self.scan(self.archive_range(), &mut scanned))
-        {
+        let mut encoder = SnapshotEncoder::new(output, &self.header.encode())?;
+        let archive = scan(&self.tables, self.archived.clone(), &mut scanned);
+        for chunk in self.state.encode_backup(archive) {
             encoder.write(&chunk)?;
         }
         scanned?;
         encoder.finish()
     }
+}
 
-    /// Returns the archived records that lead up to the state's without a gap. The state matters
-    /// more than the archive, so an unreadable one is omitted.
-    fn archive_range(&self) -> Range<u64> {
-        let live = self.state.issuance();
-        let end = live
-            .records_from(0)
-            .next()
-            .map_or(live.count() + 1, |first| first.number);
-        let (mut run, mut found, mut scanned) = (end..end, 0, Ok(()));
-        for record in self.scan(0..end, &mut scanned) {
-            if record.number != run.end {
-                run.start = record.number;
-            }
-            run.end = record.number + 1;
-            found += 1;
+/// Returns the archived records that lead up to `end` without a gap, and whether there are others.
+fn find_archived(tables: &Tables, end: u64) -> io::Result<(Range<u64>, bool)> {
+    let mut run = end..end;
+    let mut found = 0;
+    let mut scanned = Ok(());
+    for record in scan(tables, 0..end, &mut scanned) {
+        if record.number != run.end {
+            run.start = record.number;
         }
-        if run.end != end {
-            run = end..end;
-        }
-        if scanned.is_err() || run.end - run.start < found {
-            tracing::warn!(
-                first = run.start,
-                ?scanned,
-                "the backup lacks older issuance records, because this controller is still fetching them or cannot read them; save another one later"
-            );
-        }
-        run
+        run.end = record.number + 1;
+        found += 1;
     }
+    scanned?;
+    if run.end != end {
+        run = end..end;
+    }
+    let has_gap = run.end - run.start < found;
+    Ok((run, has_gap))
+}
 
-    /// Reads archived records in order. An error ends them, and is stored in `outcome`.
-    fn scan(
-        &self,
-        mut numbers: Range<u64>,
-        outcome: &mut io::Result<()>,
-    ) -> impl Iterator<Item = IssuanceRecord> {
-        let batches = std::iter::from_fn(move || {
-            let mut batch = scan_records(&self.tables, numbers.next()?, BATCH_SIZE)
-                .map_err(|error| *outcome = Err(error))
-                .ok()?;
-            numbers.start = batch.last()?.number + 1;
-            batch.retain(|record| record.number < numbers.end);
-            Some(batch)
-        });
-        batches.flatten()
-    }
+/// Reads archived records in order. An error ends them, and is stored in `outcome`.
+fn scan(
+    tables: &Tables,
+    mut numbers: Range<u64>,
+    outcome: &mut io::Result<()>,
+) -> impl Iterator<Item = IssuanceRecord> {
+    let batches = std::iter::from_fn(move || {
+        let mut batch = scan_records(tables, numbers.next()?, BATCH_SIZE)
+            .map_err(|error| *outcome = Err(error))
+            .ok()?;
+        numbers.start = batch.last()?.number + 1;
+        batch.retain(|record| record.number < numbers.end);
+        Some(batch)
+    });
+    batches.flatten()
 }
 
 struct ChunkSender(mpsc::Sender<Bytes>);

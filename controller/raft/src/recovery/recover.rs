@@ -44,8 +44,8 @@ pub struct RecoverySource {
 }
 
 impl RecoverySource {
-    /// Replays the whole log, including uncommitted entries, without modifying the disk. Fails if
-    /// the data is unreadable or there is nothing to recover.
+    /// Replays the whole log, including uncommitted entries. Modifies the disk only to set corrupt
+    /// tables aside. Fails if the data is unreadable or there is nothing to recover.
     pub fn open(settings: RaftSettings, directory: Arc<DataDirectory>) -> Result<Self, RaftError> {
         let reject = |reason: &str| {
             let text = format!("{} {reason}", directory.path().display());

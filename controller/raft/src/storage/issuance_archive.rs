@@ -13,6 +13,7 @@ use prost::Message;
 use tonic::Status;
 use xds_api::maille::v1 as proto;
 
+use super::issuance_gaps::confirm_oldest;
 use super::state_machine::{issuance_row, run_blocking};
 use crate::Raft;
 use crate::core::RaftNode;
@@ -20,13 +21,8 @@ use crate::transport::network::with_timeout;
 use crate::types::NodeId;
 use controller_core::consensus::wait_throttled;
 use controller_model::IssuanceRecord;
-use controller_store::table::{Row, Table, Tables};
+use controller_store::table::{Table, Tables};
 
-/// Records may use a quarter of the disk. With tens of thousands of pod starts a day, three months
-/// of records would otherwise fill it and block all writes, including certificate issuance.
-const DISK_DIVISOR: u64 = 4;
-/// Disk usage per record. sled may use twice as much until it compacts.
-pub(crate) const RECORD_BYTES: u64 = 500;
 /// Records read, fetched or pruned per batch.
 pub(crate) const BATCH_SIZE: usize = 1024;
 /// Delay between batches while there is work.
@@ -38,16 +34,27 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Timeout for fetching one batch from a peer.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Consecutive records from the other members.
+#[derive(Default)]
+struct FetchedRecords {
+    records: Vec<IssuanceRecord>,
+    /// Whether a member knows that the records before its oldest one were pruned, and not lost.
+    is_oldest_confirmed: bool,
+}
+
 /// Prunes and backfills the archive until the stage stops.
 pub(crate) async fn run(raft: Raft, core: Arc<RaftNode>) {
     let stopping = raft.0.stage.stopping();
     let mut state = raft.state();
     let (mut next, mut issued) = (1, 0);
-    let mut is_logged = false;
     loop {
         let step = async {
             let first = raft.first_record_to_retain(issued);
-            let pruned = raft.prune_records(&core, first, &mut is_logged).await?;
+            let pruned = raft.prune_records(&core, first).await?;
+            // Whatever came before a pruned record would have been pruned too.
+            if pruned {
+                confirm_oldest(&core).await?;
+            }
             let remaining = first.max(next)..issued + 1;
             let reached = raft.backfill_records(&core, remaining).await?;
             Ok::<_, std::io::Error>((reached, pruned))
@@ -80,48 +87,6 @@ pub(crate) async fn run(raft: Raft, core: Arc<RaftNode>) {
 }
 
 impl Raft {
-    /// Returns the number of the oldest record that fits on disk, given `issued` records in total.
-    fn first_record_to_retain(&self, issued: u64) -> u64 {
-        let disk_share = || Some(self.disk_monitor().usage().ok()?.total / DISK_DIVISOR);
-        let capacity = self.0.settings.issuance_max_bytes.or_else(disk_share);
-        let max_records = capacity.map_or(u64::MAX, |capacity| capacity / RECORD_BYTES);
-        issued.saturating_sub(max_records) + 1
-    }
-
-    /// Prunes records that are past retention, and expired records numbered below `first`. Returns
-    /// whether any were pruned. `is_logged` tracks whether early pruning has been logged.
-    async fn prune_records(
-        &self,
-        core: &RaftNode,
-        first: u64,
-        is_logged: &mut bool,
-    ) -> std::io::Result<bool> {
-        let now = self.0.state.borrow().time_seconds();
-        let cutoff = now.saturating_sub_unsigned(self.0.settings.issuance_retention.as_secs());
-        let is_past_retention = |record: &IssuanceRecord| record.not_after < cutoff;
-        let is_prunable = |record: &&IssuanceRecord| {
-            is_past_retention(record) || (record.number < first && record.not_after < now)
-        };
-        let front = read_records(core, 0, 1).await?;
-        let Some(next) = front.iter().find(is_prunable) else {
-            return Ok(false);
-        };
-        if !is_past_retention(next) && !std::mem::replace(is_logged, true) {
-            tracing::warn!(
-                "not enough disk space to retain certificate records for `keepIssuance`; the \
-                 oldest records are removed from the issuance log early. Use a larger disk to \
-                 retain more"
-            );
-        }
-        let oldest = read_records(core, 0, BATCH_SIZE).await?;
-        let deletions = oldest.iter().take_while(is_prunable).map(|record| Row {
-            value: None,
-            ..issuance_row(record)
-        });
-        core.stores.tables.write_deferred(deletions.collect());
-        Ok(true)
-    }
-
     /// Checks the next batch of `next` and fills a gap from peers. All earlier records that any
     /// member has are already present. Returns the number to continue from.
     async fn backfill_records(&self, core: &RaftNode, next: Range<u64>) -> std::io::Result<u64> {
@@ -133,10 +98,17 @@ impl Raft {
         evict_older_pages(core, &local).await?;
         let missing = next.start..local.first().map_or(next.end, |record| record.number);
         if missing.is_empty() {
+            if next.start == 1 {
+                confirm_oldest(core).await?;
+            }
+            core.archive_gaps.lock().pending = missing;
             return Ok(next.start + contiguous_len(&local) as u64);
         }
-        let fetched = self.fetch_records(core, &missing).await;
-        let fetched = fetched.map_err(std::io::Error::other)?;
+        core.archive_gaps.lock().pending = missing.clone();
+        let response = self.fetch_records(core, &missing).await;
+        let response = response.map_err(std::io::Error::other)?;
+        let fetched = response.records;
+        let found = fetched.first().map_or(missing.end, |first| first.number);
         let reached = fetched.last().map_or(missing.end, |last| last.number + 1);
         if !fetched.is_empty() {
             tracing::info!(
@@ -148,6 +120,14 @@ impl Raft {
         core.stores
             .tables
             .write_deferred(fetched.iter().map(issuance_row).collect());
+        if found == 1 || response.is_oldest_confirmed {
+            confirm_oldest(core).await?;
+        }
+        let mut gaps = core.archive_gaps.lock();
+        gaps.pending = reached..missing.end;
+        if missing.start < found {
+            gaps.lost = missing.start..found;
+        }
         Ok(reached)
     }
 
@@ -157,27 +137,33 @@ impl Raft {
         &self,
         core: &RaftNode,
         missing: &Range<u64>,
-    ) -> Result<Vec<IssuanceRecord>, Status> {
+    ) -> Result<FetchedRecords, Status> {
         let others = core.other_members();
         let requests = others.map(|id| self.fetch_records_from(core, id, missing.start));
         let first_number =
             |records: &[IssuanceRecord]| records.first().map_or(u64::MAX, |first| first.number);
-        let (mut records, mut failure) = (Vec::new(), None);
+        let mut fetched = FetchedRecords::default();
+        let mut failure = None;
         for response in join_all(requests).await {
             match response {
-                Ok(others) if first_number(&others) < first_number(&records) => records = others,
-                Ok(_) => {}
+                Ok(other) => {
+                    fetched.is_oldest_confirmed |= other.is_oldest_confirmed;
+                    if first_number(&other.records) < first_number(&fetched.records) {
+                        fetched.records = other.records;
+                    }
+                }
                 Err(status) => failure = Some(status),
             }
         }
+        let records = &mut fetched.records;
         if let Some(status) = failure
-            && first_number(&records) > missing.start
+            && first_number(records) > missing.start
         {
             return Err(status);
         }
-        records.truncate(contiguous_len(&records));
+        records.truncate(contiguous_len(records));
         records.retain(|record| missing.contains(&record.number));
-        Ok(records)
+        Ok(fetched)
     }
 
     async fn fetch_records_from(
@@ -185,7 +171,7 @@ impl Raft {
         core: &RaftNode,
         node: NodeId,
         from: u64,
-    ) -> Result<Vec<IssuanceRecord>, Status> {
+    ) -> Result<FetchedRecords, Status> {
         let link = core.link(node);
         let mut link =
             link.ok_or_else(|| Status::not_found("the controller is no longer a member"))?;
@@ -195,14 +181,16 @@ impl Raft {
         };
         let response = with_timeout(RPC_TIMEOUT, link.client.issued_here(request)).await?;
         let records = response.records.into_iter().map(IssuanceRecord::decode);
-        records
-            .collect::<Result<_, _>>()
-            .map_err(|error| Status::internal(error.to_string()))
+        let records = records.collect::<Result<_, _>>();
+        Ok(FetchedRecords {
+            records: records.map_err(|error| Status::internal(error.to_string()))?,
+            is_oldest_confirmed: !response.may_lack_oldest,
+        })
     }
 }
 
 /// Reads up to `limit` local records, starting at number `from`.
-async fn read_records(
+pub(super) async fn read_records(
     core: &RaftNode,
     from: u64,
     limit: usize,

@@ -4,14 +4,13 @@
 use prost::Message;
 
 use crate::Raft;
-use crate::storage::issuance_archive::RECORD_BYTES;
 use crate::testing::{NAMES, TestCluster, wait_until, write_until_compacted};
 use controller_model::command::{Issue, IssueCertificate};
 use controller_model::{Command, IssuanceRecord};
-use controller_store::table::Table;
+use controller_store::table::{Table, TableUsage};
 
 /// Builds a command that issues a certificate that expired `seconds` ago.
-fn expired_certificate(seconds: i64) -> Command {
+pub(super) fn expired_certificate(seconds: i64) -> Command {
     let record = IssuanceRecord {
         spiffe_id: "spiffe://mesh.local/ns/default/sa/web".to_owned(),
         serial: "01".to_owned(),
@@ -28,7 +27,7 @@ fn expired_certificate(seconds: i64) -> Command {
 }
 
 /// Returns the record numbers in a controller's archive.
-fn archived_numbers(raft: &Raft) -> Vec<u64> {
+pub(super) fn archived_numbers(raft: &Raft) -> Vec<u64> {
     let core = raft.core().unwrap();
     let rows = core.stores.tables.scan(Table::Issuance, &[], 100).unwrap();
     let number = |key: &[u8]| u64::from_be_bytes(key.try_into().unwrap());
@@ -61,7 +60,13 @@ async fn every_controller_archives_records_until_retention_ends() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oldest_records_are_pruned_early_when_disk_space_runs_out() {
     let mut cluster = TestCluster::new(&["c1"]);
-    cluster.configure = Box::new(|settings| settings.issuance_max_bytes = Some(2 * RECORD_BYTES));
+    // This fits two of the test's records.
+    const LIMIT: u64 = TableUsage {
+        rows: 2,
+        bytes: 300,
+    }
+    .disk_bytes();
+    cluster.configure = Box::new(|settings| settings.issuance_max_bytes = Some(LIMIT));
     cluster.start("c1").await;
     cluster.wait_ready().await;
     let raft = cluster.raft("c1");
@@ -75,4 +80,20 @@ async fn oldest_records_are_pruned_early_when_disk_space_runs_out() {
         (archived_numbers(&raft) == [4, 5]).then_some(())
     })
     .await;
+    assert!(raft.archive_usage().bytes <= LIMIT);
+    assert_eq!(raft.archive_usage().pruned_early, 3);
+
+    // Revocation needs the records of unexpired certificates, so they stay beyond the limit.
+    for _ in 0..3 {
+        let issued = raft
+            .propose(raft.internal_proposal(expired_certificate(-3_600)))
+            .await;
+        issued.unwrap().into_result().unwrap();
+    }
+    wait_until("only the expired records to be pruned", || {
+        (archived_numbers(&raft) == [6, 7, 8]).then_some(())
+    })
+    .await;
+    let core = raft.core().unwrap();
+    assert!(!raft.prune_records(&core, 9).await.unwrap());
 }

@@ -449,6 +449,7 @@ impl Peer for PeerService {
         let records = records.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(proto::IssuedHereResponse {
             records: issuance_archive::encode_records(&records),
+            may_lack_oldest: core.stores.incomplete.is_set(),
         }))
     }
 }

@@ -304,7 +304,8 @@ pub(super) fn decode_append(bytes: Bytes) -> Result<AppendEntriesRequest<Types>,
         entries.push(payload::from_stored(log::Entry {
             position: get_position(entry.id.ok_or(WireError::Truncated)?),
             kind: u8::try_from(entry.kind).map_err(|_| WireError::Truncated)?,
-            payload: entry.payload,
+            // The log's cache would otherwise keep the whole receive buffer, without counting it.
+            payload: Bytes::copy_from_slice(&entry.payload),
         })?);
     }
     Ok(AppendEntriesRequest {

@@ -5,7 +5,7 @@ use std::fmt;
 use super::node::Position;
 
 /// The limit on errors, and on warnings, per input. More would not help, and each takes memory.
-pub(super) const MAX_PROBLEMS: usize = 1_000;
+pub const MAX_PROBLEMS: usize = 1_000;
 /// The length limit of a message, a path or a file name. All three can quote input of any length.
 const MAX_TEXT_BYTES: usize = 1_024;
 

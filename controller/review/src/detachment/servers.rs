@@ -86,7 +86,7 @@ fn compare_stopped_host(comparison: &mut Comparison<'_>, workload: &Name) {
     if before.workload(workload).is_none() || !before.plaintext_addresses(workload).is_empty() {
         return;
     }
-    for policy in before.policies_of(workload).candidates {
+    for policy in before.specific_policies_of(workload).candidates {
         let Some(selection) = policy.selection().filter(|_| !policy.is_audit()) else {
             continue;
         };
@@ -122,7 +122,7 @@ fn protected_ports(mesh: &Mesh, workload: &Name) -> BTreeSet<u16> {
         );
     }
     // A sidecar also leads to the ports that it has not registered.
-    for policy in mesh.server_policies_among(mesh.policies_selecting(workload)) {
+    for policy in mesh.server_policies_among(mesh.specific_policies_selecting(workload)) {
         ports.extend(mesh.listed_ports(policy.selection().unwrap_or_default(), workload));
     }
     ports.insert(OTHER_PORTS);
@@ -209,21 +209,22 @@ fn compare_sidecars(comparison: &mut Comparison<'_>) {
         let mut endpoints = mesh.endpoints(service, *port).into_iter();
         endpoints.any(|endpoint| endpoint.mesh == MeshMode::None)
     };
-    for service in services {
-        for policy in after
-            .policies_at(&service)
-            .iter()
-            .filter(|policy| !policy.is_audit())
-        {
-            let mut ports = after.services_under(policy).into_iter();
-            if ports
-                .any(|port| port.0 == service && is_open(after, &port) && !is_open(before, &port))
-            {
-                let text = format!(
-                    "is not enforced by the new workloads of Service {service}, which have no sidecar; add them to the mesh"
-                );
-                comparison.record(&policy.key(), text);
-            }
+    let nearby = services
+        .iter()
+        .flat_map(|service| after.specific_policies_at(service));
+    let keys = BTreeSet::from_iter(nearby.map(|policy| policy.key()));
+    for policy in after.server_policies_among(&keys) {
+        if policy.is_audit() {
+            continue;
+        }
+        let opened = after.services_under(&policy).into_iter().find(|port| {
+            services.contains(&port.0) && is_open(after, port) && !is_open(before, port)
+        });
+        if let Some((service, _)) = opened {
+            let text = format!(
+                "is not enforced by the new workloads of Service {service}, which have no sidecar; add them to the mesh"
+            );
+            comparison.record(&policy.key(), text);
         }
     }
 }

@@ -34,7 +34,7 @@ impl RotationHandler {
         let state = consensus.read().await?;
         // A retried request would otherwise conflict with the rotation that it started.
         let cached = principal.cached_response(&state, &request.client, request.sequence);
-        let applied = match cached.cloned() {
+        let applied = match cached {
             Some(cached) => cached,
             None => {
                 let command = self.rotation_command(&state, &request);

@@ -1,8 +1,8 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
+use controller_model::Command;
 use controller_model::testing::{TestLog, instance};
-use controller_model::{Command, EnvoyListeners};
 
 const STRICT: &str = "{mtls: {mode: Strict}}";
 
@@ -11,7 +11,7 @@ fn mesh_with(level: u32, settings: &str, mode: MeshMode) -> TestLog {
     let mut log = TestLog::at_level(level);
     let host = Instance {
         mesh: mode as i32,
-        envoy: (mode == MeshMode::Envoy).then(EnvoyListeners::default),
+        envoy: (mode == MeshMode::Envoy).then(Box::default),
         redirected_ports: "8080".to_owned(),
         ..instance("web-1", 1)
     };

@@ -78,7 +78,10 @@ impl Advice<'_> {
             warnings.extend(self.describe(&plan, found.findings).await);
 
             if let Some((gaps, clients)) = found.gaps.zip(self.clients) {
-                let listed = clients.limited_proxies().await;
+                let listed = match gaps.workloads() {
+                    Some(workloads) => clients.limited_proxies_of(workloads).await,
+                    None => clients.limited_proxies().await,
+                };
                 if !listed.proxies.is_empty() {
                     let findings = self.run(move || gaps.finish(&listed.proxies)).await?;
                     warnings.extend(self.describe(&plan, findings).await);

@@ -2,15 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use prost::{Message, Name as _};
+use prost::Message;
 use tokio::sync::SemaphorePermit;
-use tonic::{Code, Status};
-use xds_api::generated::{
-    google::{protobuf::Any, rpc},
-    maille::v1 as api,
-};
+use tonic::Status;
+use xds_api::generated::maille::v1 as api;
 use xds_api::text::MAX_INPUT_BYTES;
 
+use super::problems::{status_with_summary, validation_status};
 use crate::admin::{Principal, permissions};
 use controller_capabilities::unaccepted_bundle;
 use controller_core::consensus::rejection_status;
@@ -26,13 +24,10 @@ use controller_model::{
         fields::metadata::DEFAULT_NAMESPACE,
         route::{ParentRef, http::mirror::all_backends},
     },
-    limits::MAX_WRITE_BYTES,
+    limits::{MAX_PROBLEMS, MAX_WRITE_BYTES},
     mesh::cluster_name,
     upgrade::FINALIZATION_WARNING,
 };
-
-/// The limit on errors per response, which must fit in a header block.
-const MAX_REPORTED_ERRORS: usize = 100;
 
 /// The write that a request would perform, with the source positions of its objects.
 #[derive(Debug, Default)]
@@ -314,44 +309,13 @@ impl WritePlan {
                 },
             }
         });
-        validation_status(problems.collect())
+        if rejection.problems.len() < MAX_PROBLEMS {
+            validation_status(problems.collect())
+        } else {
+            // The state machine has dropped the others, and only its message has their number.
+            status_with_summary(&rejection.message, problems.collect())
+        }
     }
-}
-
-/// Returns INVALID_ARGUMENT, with the validation errors as `maille.v1.Problems` in its details.
-pub(in crate::admin) fn validation_status(mut problems: Vec<ManifestProblem>) -> Status {
-    problems.sort();
-    let count = problems.len();
-    let message = match problems.as_slice() {
-        [only] => only.to_string(),
-        [first, ..] => format!("{count} validation errors; the first: {first}"),
-        [] => "nothing was written".to_owned(),
-    };
-    let problems = problems
-        .into_iter()
-        .take(MAX_REPORTED_ERRORS)
-        .map(|problem| api::Problem {
-            file: problem.file,
-            line: problem.position.line,
-            column: problem.position.column,
-            path: problem.path,
-            message: problem.message,
-        });
-    let problems = problems.collect();
-    let details = Any {
-        type_url: api::Problems::type_url(),
-        value: api::Problems { problems }.encode_to_vec().into(),
-    };
-    let status = rpc::Status {
-        code: Code::InvalidArgument as i32,
-        message: message.clone(),
-        details: vec![details],
-    };
-    Status::with_details(
-        Code::InvalidArgument,
-        message,
-        status.encode_to_vec().into(),
-    )
 }
 
 /// Parses a kind's name or `all`.

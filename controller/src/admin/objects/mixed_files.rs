@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tonic::Status;
 
-use super::documents::{WritePlan, validation_status};
+use super::documents::WritePlan;
 use super::ownership::foreign_objects;
+use super::problems::validation_status;
 use crate::admin::{Principal, permissions};
 use controller_core::consensus::Consensus;
 use controller_core::identity::KeySealer;

@@ -3,7 +3,8 @@
 
 use tonic::Status;
 
-use super::documents::{WritePlan, validation_status};
+use super::documents::WritePlan;
+use super::problems::validation_status;
 use crate::admin::finalization;
 use controller_capabilities::rejected_omissions;
 use controller_core::consensus::{Consensus, FinalizeError, require_no_changes};

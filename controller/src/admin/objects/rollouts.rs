@@ -164,7 +164,7 @@ impl RolloutHandler {
         };
         if let Some(applied) = principal.cached_response(&state, &request.client, request.sequence)
         {
-            let applied = plan.accepted(applied.clone())?;
+            let applied = plan.accepted(applied)?;
             return Ok(stage_response(&applied, advise(plan).await));
         }
         let full_rollout = stage(write.clone(), u32::MAX, request.share);
@@ -195,7 +195,7 @@ impl RolloutHandler {
         let state = self.consensus.read().await?;
         if let Some(applied) = principal.cached_response(&state, &request.client, request.sequence)
         {
-            let applied = accepted(applied.clone())?;
+            let applied = accepted(applied)?;
             return Ok(api::MoveRolloutResponse {
                 index: applied.index,
                 id: request.id,

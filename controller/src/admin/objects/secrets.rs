@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use tonic::Status;
 
-use super::documents::{WritePlan, validation_status};
+use super::documents::WritePlan;
+use super::problems::validation_status;
 use crate::admin::{Principal, permissions};
 use controller_core::identity::KeySealer;
 use controller_model::manifest::ParsedObject;

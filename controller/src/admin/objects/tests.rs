@@ -3,6 +3,7 @@
 
 mod detachments;
 mod editors;
+mod many_errors;
 mod mixed_files;
 mod preconditions;
 

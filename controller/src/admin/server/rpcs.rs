@@ -39,7 +39,7 @@ use crate::admin::traffic;
 use crate::admin::usage::RecentCalls;
 use crate::admin::{backups, protections, strict_ports, view};
 use controller_core::security::peer_ca::Role;
-use controller_core::traffic::inventory;
+use controller_core::traffic::{inventory, labelled_workloads};
 use controller_core::util::analysis;
 use controller_model::kinds::fields::metadata::DEFAULT_NAMESPACE;
 use controller_model::{Kind, Name, ObjectKey};
@@ -352,7 +352,8 @@ impl Admin for AdminService {
         principal
             .require_in_namespace("", VIEW_CERTIFICATES)
             .await?;
-        let response = self.authority.issuance_log(request.into_inner());
+        let missing = self.cluster.missing_records().await;
+        let response = self.authority.issuance_log(request.into_inner(), missing);
         response.await.map(Response::new)
     }
 
@@ -452,7 +453,10 @@ impl Admin for AdminService {
     async fn proxies(&self, request: Request<ProxiesRequest>) -> RpcResult<ProxiesResponse> {
         let principal = self.authenticator.authenticate(&request)?;
         let principal = principal.scoped_to(VIEW_PROXIES).await?;
-        let mut response = self.clients.proxies().await?;
+        let mut response = match request.get_ref().lagging_behind {
+            0 => self.clients.proxies().await?,
+            index => self.clients.lagging_proxies(index).await?,
+        };
         response
             .proxies
             .retain(|proxy| principal.can_view_node(&proxy.node));
@@ -521,11 +525,17 @@ impl Admin for AdminService {
         request: Request<api::WorkloadsRequest>,
     ) -> RpcResult<api::WorkloadsResponse> {
         let principal = self.authenticator.authenticate(&request)?;
-        let selector = request.into_inner().selector;
+        let api::WorkloadsRequest { selector, labels } = request.into_inner();
         let visibility = principal.traffic_visibility(&[&selector]).await?;
         let selector = selector.unwrap_or_default();
         let state = self.consensus.state().borrow().clone();
-        let listing = analysis::run(move || inventory(state.mesh(), &selector, &visibility));
+        let listing = analysis::run(move || {
+            if labels.is_empty() {
+                inventory(state.mesh(), &selector, &visibility)
+            } else {
+                labelled_workloads(state.mesh(), &selector.namespace, &labels, &visibility)
+            }
+        });
         Ok(Response::new(listing.await?))
     }
 
@@ -534,7 +544,7 @@ impl Admin for AdminService {
         request: Request<api::RecordBackupRequest>,
     ) -> RpcResult<api::RecordBackupResponse> {
         let principal = self.authorize(&request, SAVE_SNAPSHOT).await?;
-        backups::record(&*self.consensus, &principal).await?;
+        backups::record(&*self.consensus, &principal, request.get_ref().log_index).await?;
         Ok(Response::new(api::RecordBackupResponse {}))
     }
 

@@ -115,11 +115,11 @@ async fn every_rpc_denies_a_user_without_permissions_and_names_the_missing_one()
         rotate(RotateRequest::default()) "update authorities.maille.dev in all namespaces";
         rotate_secrets(RotateSecretsRequest::default()) "update authorities.maille.dev in all namespaces";
         rotation(RotationRequest {}) "get authorities.maille.dev in all namespaces";
-        proxies(ProxiesRequest {}) "get proxies.maille.dev in all namespaces";
+        proxies(ProxiesRequest::default()) "get proxies.maille.dev in all namespaces";
         await_live(AwaitLiveRequest::default()) "get proxies.maille.dev in all namespaces";
         loads(LoadsRequest::default()) "get loads.maille.dev in all namespaces";
         save_snapshot(SaveSnapshotRequest {}) "create snapshots.maille.dev in all namespaces";
-        record_backup(xds_api::maille::v1::RecordBackupRequest {}) "create snapshots.maille.dev in all namespaces";
+        record_backup(xds_api::maille::v1::RecordBackupRequest::default()) "create snapshots.maille.dev in all namespaces";
     }
     let unknown_rollout = MoveRolloutRequest {
         id: 7,

@@ -32,19 +32,26 @@ impl ImplicitObject {
     }
 }
 
-/// Lists the implicit objects of a kind whose names match the filter.
+/// Lists the implicit objects of a kind whose names match the filter. `only` is the one name
+/// that can match, if that is known.
 pub(super) fn list(
     mesh: &Mesh,
     kind: Kind,
+    only: Option<&Name>,
     is_selected: impl Fn(&Name) -> bool,
 ) -> Vec<ImplicitObject> {
     match kind {
-        Kind::Workload => mesh
-            .instances()
-            .iter()
-            .filter(|(name, _)| is_selected(name) && !mesh.workloads().contains_key(*name))
-            .map(|(name, entry)| workload(name, entry))
-            .collect(),
+        Kind::Workload => {
+            let instances = match only {
+                Some(name) => Vec::from_iter(mesh.instances().get_key_value(name)),
+                None => mesh.instances().iter().collect(),
+            };
+            let instances = instances.into_iter();
+            instances
+                .filter(|(name, _)| is_selected(name) && !mesh.workloads().contains_key(*name))
+                .map(|(name, entry)| workload(name, entry))
+                .collect()
+        }
         Kind::ServiceImport => {
             let names = mesh.import_specs().keys().filter_map(imported_name);
             names.filter(is_selected).map(service_import).collect()

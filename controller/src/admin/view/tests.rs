@@ -72,3 +72,52 @@ fn service_status_shows_which_endpoints_accept_plaintext() {
     check(&permissive_port(8080), "Permissive");
     check(&permissive_port(80), "Strict");
 }
+
+#[test]
+fn a_listing_for_one_resource_omits_the_objects_of_others() {
+    let mut log = TestLog::new();
+    let web = format!("{}{POLICY}---\n{ROUTE}", service("web"));
+    let text = format!("{web}---\n{}", web.replace("web", "api"));
+    log.put(&text).into_result().unwrap();
+    let sidecar = Command::Register(instance("web-1", 1));
+    log.run(sidecar).into_result().unwrap();
+    let check = |kind: &str, name: &str, expected: &[&str]| {
+        for listed_kind in [Kind::HttpRoute, Kind::TrafficPolicy] {
+            let request = api::GetRequest {
+                kind: listed_kind.name().to_owned(),
+                related_to: Some(api::TrafficSelector {
+                    namespace: "default".to_owned(),
+                    kind: kind.to_owned(),
+                    name: name.to_owned(),
+                }),
+                ..Default::default()
+            };
+            let listed = list(log.state.mesh(), &LimitedProxies::default(), &request).unwrap();
+            let names = Vec::from_iter(listed.iter().map(|it| it.name.as_str()));
+            assert_eq!(names, expected, "{listed_kind} of {kind} {name}");
+        }
+    };
+    check("Service", "api", &["api"]);
+    check("Workload", "web-1", &["web"]);
+    check("Deployment", "other", &[]);
+}
+
+#[test]
+fn a_listing_for_one_resource_has_the_policies_of_its_whole_namespace() {
+    let mut log = TestLog::new();
+    let policy = "apiVersion: maille.dev/v1alpha1\nkind: AuthorizationPolicy\nmetadata: {name: all}\nspec: {rules: [{from: [{namespaces: [edge]}]}]}\n";
+    let text = format!("{}{policy}", service("web"));
+    log.put(&text).into_result().unwrap();
+    let request = api::GetRequest {
+        kind: Kind::AuthorizationPolicy.name().to_owned(),
+        related_to: Some(api::TrafficSelector {
+            namespace: "default".to_owned(),
+            kind: "Service".to_owned(),
+            name: "web".to_owned(),
+        }),
+        ..Default::default()
+    };
+    let listed = list(log.state.mesh(), &LimitedProxies::default(), &request).unwrap();
+    let names = Vec::from_iter(listed.iter().map(|object| object.name.as_str()));
+    assert_eq!(names, ["all"]);
+}

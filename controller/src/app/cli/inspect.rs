@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::ops::Range;
 use std::path::Path;
 
 use serde::Serialize;
@@ -9,7 +10,8 @@ use serde::Serialize;
 use super::arguments::Output;
 use crate::app::AppError;
 use controller_core::identity::rekey;
-use controller_model::{Kind, State};
+use controller_model::{BackupRecords, Kind, State};
+use controller_store::StoreError;
 use controller_store::snapshot::SnapshotFile;
 
 #[derive(Debug, Serialize)]
@@ -29,20 +31,18 @@ struct SnapshotSummary {
     members: Vec<String>,
     tokens: u64,
     certificates_issued: u64,
+    /// The first of the issuance records that lead up to the last certificate without a gap.
+    first_issuance_record: u64,
+    /// Where to find the earlier records, if the file has none of its own archive.
+    #[serde(skip)]
+    records_note: Option<String>,
     sealed_secrets: Vec<String>,
     /// The ID of the key that a restore needs.
     key_encryption_key: String,
 }
 
 pub(in crate::app) fn inspect(file: &Path, output: Output) -> Result<String, AppError> {
-    let action = "read the snapshot";
-    let snapshot = SnapshotFile::open(file);
-    let snapshot = snapshot.map_err(|error| AppError::refused(action, error.for_backup()))?;
-    let body = snapshot.body();
-    let body = body.map_err(|error| AppError::refused(action, error.for_backup()))?;
-    let state = State::decode(body);
-    let state = state.map_err(|error| AppError::refused(action, error))?;
-    let summary = summarize(file, &snapshot, &state);
+    let summary = read(file)?;
     Ok(match output {
         Output::Json => {
             let text = serde_json::to_string_pretty(&summary).expect("the summary is serializable");
@@ -52,8 +52,42 @@ pub(in crate::app) fn inspect(file: &Path, output: Output) -> Result<String, App
     })
 }
 
-fn summarize(file: &Path, snapshot: &SnapshotFile, state: &State) -> SnapshotSummary {
+/// Describes the issuance records of a snapshot, and where the earlier ones are.
+pub(super) fn describe_records(file: &Path) -> Result<String, AppError> {
+    read(file).map(|summary| records_text(&summary))
+}
+
+fn read(file: &Path) -> Result<SnapshotSummary, AppError> {
+    let action = "read the snapshot";
+    let file_error = |error: StoreError| AppError::refused(action, error.for_backup());
+    let snapshot = SnapshotFile::open(file).map_err(file_error)?;
+    let state = State::decode(snapshot.body().map_err(file_error)?);
+    let state = state.map_err(|error| AppError::refused(action, error))?;
+    let records = BackupRecords::scan(snapshot.body().map_err(file_error)?, |_| ());
+    let records = records.map_err(|error| AppError::refused(action, error))?;
+    Ok(summarize(file, &snapshot, &state, records.consecutive()))
+}
+
+fn summarize(
+    file: &Path,
+    snapshot: &SnapshotFile,
+    state: &State,
+    records: Range<u64>,
+) -> SnapshotSummary {
     let mesh = state.mesh();
+    let first_live = state.issuance().first_live();
+    let first_record = if records.end > state.issuance().count() {
+        records.start
+    } else {
+        first_live
+    };
+    let records_note = (first_record == first_live && first_live > 1).then(|| {
+        format!(
+            "if `maille snapshot backup` wrote this file, the earlier ones are in the newest \
+             maille-{}-*.snapshot of its directory, or in an older one if the mesh had lost them",
+            mesh.incarnation()
+        )
+    });
     let counts = Kind::ALL.map(|kind| (kind.name().to_owned(), mesh.count(kind) as u64));
     let members = state.members().values();
     SnapshotSummary {
@@ -72,9 +106,26 @@ fn summarize(file: &Path, snapshot: &SnapshotFile, state: &State) -> SnapshotSum
         members: members.map(|member| member.name.clone()).collect(),
         tokens: state.tokens().len() as u64,
         certificates_issued: state.issuance().count(),
+        first_issuance_record: first_record,
+        records_note,
         sealed_secrets: state.sealed().keys().cloned().collect(),
         key_encryption_key: rekey::committed_kek(state).unwrap_or_default().to_owned(),
     }
+}
+
+fn records_text(summary: &SnapshotSummary) -> String {
+    let mut text = if summary.first_issuance_record <= summary.certificates_issued {
+        format!(
+            "{} to {}",
+            summary.first_issuance_record, summary.certificates_issued
+        )
+    } else {
+        "none".to_owned()
+    };
+    if let Some(note) = &summary.records_note {
+        text += &format!("; {note}");
+    }
+    text
 }
 
 fn table(summary: &SnapshotSummary) -> String {
@@ -98,6 +149,7 @@ fn table(summary: &SnapshotSummary) -> String {
         ("members", summary.members.join(", ")),
         ("tokens", summary.tokens.to_string()),
         ("certificates issued", issued.to_string()),
+        ("issuance records", records_text(summary)),
         ("sealed secrets", summary.sealed_secrets.join(", ")),
         ("key-encryption key", summary.key_encryption_key.clone()),
     ];

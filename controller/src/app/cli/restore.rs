@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use super::inspect::describe_records;
 use crate::app::AppError;
 use crate::app::controller::check_trust_domain;
 use crate::app::start::{consensus, hardening};
@@ -88,6 +89,10 @@ fn restore_from(config: &Config, snapshot: &Path) -> Result<(), AppError> {
         restored.index,
         restored.incarnation
     );
+    // The restore has succeeded, whatever happens to the file now.
+    if let Ok(records) = describe_records(snapshot) {
+        eprintln!("issuance records: {records}");
+    }
     eprintln!(
         "next: start this controller with `maille-controller run --config FILE`, then add the \
          other controllers with `maille token create --controller` and joinTokenFile"

@@ -8,16 +8,6 @@ use crate::StoreError;
 use crate::codec::{get_option, get_position, put_option, put_position};
 use crate::log::Position;
 
-/// The format that this version writes.
-pub const FORMAT: u32 = 1;
-/// The maximum chunk size, which a reader must be able to buffer.
-pub const MAX_CHUNK_BYTES: usize = 1 << 20;
-pub(super) const MAGIC: &[u8; 8] = b"MAILLESN";
-/// Magic, format and header length.
-pub(super) const PREAMBLE_BYTES: usize = 16;
-/// A header holds only a cluster ID and a few members.
-const MAX_HEADER_BYTES: usize = 1 << 20;
-
 /// A snapshot's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotHeader {
@@ -30,52 +20,20 @@ pub struct SnapshotHeader {
     pub membership: Bytes,
 }
 
-pub(super) fn encode(header: &SnapshotHeader) -> Vec<u8> {
-    let mut body = Vec::new();
-    put_bytes(&mut body, header.cluster.as_bytes());
-    body.put_u32_le(header.level);
-    put_option(&mut body, header.position, put_position);
-    put_bytes(&mut body, &header.membership);
-    let mut out = Vec::with_capacity(PREAMBLE_BYTES + body.len() + 4);
-    out.put_slice(MAGIC);
-    out.put_u32_le(FORMAT);
-    out.put_u32_le(body.len() as u32);
-    out.put_slice(&body);
-    out.put_u32_le(crc32c::crc32c(&body));
-    out
-}
+impl SnapshotHeader {
+    /// Encodes the header for a [`SnapshotEncoder`](xds_api::snapshot_file::SnapshotEncoder).
+    pub fn encode(&self) -> Vec<u8> {
+        let mut body = Vec::new();
+        put_bytes(&mut body, self.cluster.as_bytes());
+        body.put_u32_le(self.level);
+        put_option(&mut body, self.position, put_position);
+        put_bytes(&mut body, &self.membership);
+        body
+    }
 
-/// Validates the preamble and returns the length of the header's body.
-pub(super) fn body_length(
-    path: &Path,
-    preamble: &[u8; PREAMBLE_BYTES],
-) -> Result<usize, StoreError> {
-    if &preamble[..8] != MAGIC {
-        let reason = "it is not a Maille controller snapshot";
-        return Err(StoreError::corrupt(path, reason));
+    pub(super) fn decode(path: &Path, body: &[u8]) -> Result<Self, StoreError> {
+        decode_body(body).ok_or_else(|| StoreError::corrupt(path, "its header is truncated"))
     }
-    let mut rest = &preamble[8..];
-    let format = rest.get_u32_le();
-    StoreError::check_format(path, format, FORMAT)?;
-    match rest.get_u32_le() as usize {
-        length if length <= MAX_HEADER_BYTES => Ok(length),
-        _ => Err(StoreError::corrupt(
-            path,
-            "its header has an invalid length",
-        )),
-    }
-}
-
-/// Verifies and decodes the header's body.
-pub(super) fn decode(
-    path: &Path,
-    body: &[u8],
-    checksum: u32,
-) -> Result<SnapshotHeader, StoreError> {
-    if crc32c::crc32c(body) != checksum {
-        return Err(StoreError::corrupt(path, "header checksum mismatch"));
-    }
-    decode_body(body).ok_or_else(|| StoreError::corrupt(path, "its header is truncated"))
 }
 
 fn decode_body(mut body: &[u8]) -> Option<SnapshotHeader> {

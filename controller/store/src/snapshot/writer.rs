@@ -1,22 +1,15 @@
 //! Writing a snapshot file from chunks, or receiving one as raw bytes.
 
 use std::fs::{self, File};
-use std::io::{self, BufWriter, Write};
+use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use aws_lc_rs::digest;
+use xds_api::snapshot_file::SnapshotEncoder;
 
-use super::format::{self, MAX_CHUNK_BYTES, SnapshotHeader};
+use super::format::SnapshotHeader;
 use super::reader::{SnapshotFile, inspect};
 use crate::StoreError;
 use crate::file_system::{FileSystem, sync_file};
-
-/// The encoder of a snapshot's header, chunks and trailer.
-pub struct SnapshotEncoder<W> {
-    output: W,
-    digest: digest::Context,
-    chunks: u64,
-}
 
 /// A snapshot file being written.
 #[derive(Debug)]
@@ -39,60 +32,14 @@ pub struct PendingSnapshot {
     is_published: bool,
 }
 
-impl<W> std::fmt::Debug for SnapshotEncoder<W> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SnapshotEncoder")
-            .field("chunks", &self.chunks)
-            .finish_non_exhaustive()
-    }
-}
-
-impl<W: Write> SnapshotEncoder<W> {
-    /// Writes the header.
-    pub fn new(output: W, header: &SnapshotHeader) -> io::Result<Self> {
-        let mut encoder = Self {
-            output,
-            digest: digest::Context::new(&digest::SHA256),
-            chunks: 0,
-        };
-        encoder.write_hashed(&format::encode(header))?;
-        Ok(encoder)
-    }
-
-    /// Writes `data`, split into chunks of the maximum size.
-    pub fn write(&mut self, data: &[u8]) -> io::Result<()> {
-        for chunk in data.chunks(MAX_CHUNK_BYTES) {
-            let mut head = [0; 8];
-            head[..4].copy_from_slice(&(chunk.len() as u32).to_le_bytes());
-            head[4..].copy_from_slice(&checksum(self.chunks, chunk).to_le_bytes());
-            self.write_hashed(&head)?;
-            self.write_hashed(chunk)?;
-            self.chunks += 1;
-        }
-        Ok(())
-    }
-
-    /// Writes the trailer, and flushes the output.
-    pub fn finish(mut self) -> io::Result<()> {
-        self.write_hashed(&0u32.to_le_bytes())?;
-        self.write_hashed(&self.chunks.to_le_bytes())?;
-        self.output.write_all(self.digest.finish().as_ref())?;
-        self.output.flush()
-    }
-
-    fn write_hashed(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.digest.update(bytes);
-        self.output.write_all(bytes)
-    }
-}
-
 impl SnapshotWriter {
     pub(super) fn create(path: &Path, header: &SnapshotHeader) -> Result<Self, StoreError> {
         let failed = |e| StoreError::io("create", path, e);
         let file = File::create(path).map_err(failed)?;
         Ok(Self {
             pending: PendingSnapshot::new(path),
-            encoder: SnapshotEncoder::new(BufWriter::new(file), header).map_err(failed)?,
+            encoder: SnapshotEncoder::new(BufWriter::new(file), &header.encode())
+                .map_err(failed)?,
         })
     }
 
@@ -175,8 +122,4 @@ impl Drop for PendingSnapshot {
             tracing::warn!(path = %self.path.display(), %error, "cannot remove an unfinished snapshot; it will be removed at the next start");
         }
     }
-}
-
-pub(super) fn checksum(number: u64, data: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&number.to_le_bytes()), data)
 }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::usage::UsageCounts;
 use super::{COMMITS_KEY, MAX_VALUE_BYTES, Row, Table, row, sled_error};
 use crate::StoreError;
 use crate::file_system::{FileSystem, sync_file};
@@ -50,6 +51,7 @@ pub(super) struct TableWriter {
     pub(super) db: sled::Db,
     pub(super) file: File,
     pub(super) trees: Vec<sled::Tree>,
+    pub(super) usage: UsageCounts,
     pub(super) fs: Arc<dyn FileSystem>,
     pub(super) on_failure: OnFailure,
     pub(super) queue: Receiver<TableJob>,
@@ -150,10 +152,17 @@ impl TableWriter {
             };
             let tree = &self.trees[table as usize];
             let written = match value {
-                Some(value) => tree.insert(&key, row::encode(table, &key, &value)),
+                Some(value) => {
+                    let encoded = row::encode(table, &key, &value);
+                    self.usage.add(table, key.len() + encoded.len());
+                    tree.insert(&key, encoded)
+                }
                 None => tree.remove(&key),
             };
-            written.map_err(|e| sled_error(&self.path, "write a row of", e))?;
+            let replaced = written.map_err(|e| sled_error(&self.path, "write a row of", e))?;
+            if let Some(replaced) = replaced {
+                self.usage.remove(table, key.len() + replaced.len());
+            }
         }
         Ok(false)
     }

@@ -21,9 +21,7 @@ use controller_model::peering::{LinkStatus, UpdateLink};
 use controller_model::testing::observe::source;
 use controller_model::testing::peering;
 use controller_model::testing::{TestLog, instance, key_pair, puts, tls_secret};
-use controller_model::{
-    Command, EnvoyListeners, Instance, Kind, Name, ObjectKey, Observe, ObservedObject, Root,
-};
+use controller_model::{Command, Instance, Kind, Name, ObjectKey, Observe, ObservedObject, Root};
 
 /// Fetches the version of every possible resource in `dialects` through the cache.
 fn all_versions(
@@ -421,7 +419,7 @@ fn apply_step(log: &mut TestLog, step: &Step) {
                 format!("spiffe://test.mesh/ns/shop/sa/{}", APPS[usize::from(*app)]);
             // Include a proxyless gRPC app and an Envoy, and vary the locality.
             registered.mesh = [1, 1, 2, 3][usize::from(*workload)];
-            registered.envoy = (*workload == 2).then(EnvoyListeners::default);
+            registered.envoy = (*workload == 2).then(Box::default);
             registered.locality = ["eu/a", "eu/b", ""][usize::from(*app)].into();
             log.run(Command::Register(registered));
         }

@@ -15,8 +15,9 @@ use crate::interest::Interest;
 use controller_model::peering::imported_name;
 use controller_model::{Mesh, Name};
 
-/// The number of closed streams from which those of departed workloads are dropped.
-const MIN_PRUNED: usize = 256;
+/// The number of closed streams from which those of departed workloads are dropped. Each takes
+/// several kilobytes.
+const MIN_PRUNED: usize = 16;
 
 /// Longer than a handover waits for a stopped host.
 const RETENTION: Duration = Duration::from_secs(600);
@@ -102,8 +103,12 @@ impl ClosedStreams {
             return;
         }
         self.streams.retain(|(node, _), (_, closed_at)| {
-            closed_at.elapsed() < RETENTION
-                || parse_name(node).is_some_and(|name| mesh.instance(&name).is_some())
+            let Some(name) = parse_name(node) else {
+                return false;
+            };
+            // A stopped host may return with its cached routes, but a deleted pod cannot.
+            let may_return = mesh.accepts_host(&name) && closed_at.elapsed() < RETENTION;
+            may_return || mesh.instance(&name).is_some()
         });
         self.retained = self.streams.len();
     }
@@ -159,7 +164,29 @@ impl ClientRegistry {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use controller_model::Command;
+    use controller_model::testing::observe::shop;
     use controller_model::testing::{TestLog, service};
+
+    #[test]
+    fn closed_streams_of_deleted_pods_are_dropped_at_once() {
+        let mut log = TestLog::new();
+        log.run(Command::Observe(shop(1)));
+        let deleted = (0..MIN_PRUNED).map(|number| format!("shop/deleted-{number}"));
+        let retained = ["default/stopped-host", "shop/web-1"];
+        let mut closed = ClosedStreams::default();
+        for node in deleted.chain(retained.map(str::to_owned)) {
+            let subscription = Subscription {
+                interest: Arc::new(Interest::Everything),
+                acked_index: 0,
+            };
+            let stream = (subscription, Instant::now());
+            closed.streams.insert((node, true), stream);
+        }
+        closed.prune(log.state.mesh());
+        let nodes = Vec::from_iter(closed.streams.keys().map(|(node, _)| node.as_str()));
+        assert_eq!(nodes, retained);
+    }
 
     #[test]
     fn a_client_is_unrelated_only_if_its_services_cannot_have_led_to_the_servers() {

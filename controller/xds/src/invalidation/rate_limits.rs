@@ -19,10 +19,10 @@ pub(super) fn add_workloads(meshes: &[&Mesh; 2], keys: &mut Keys) {
         for key in &*keys {
             let nearby = match key {
                 InvalidationKey::Workload(name) if has_limits(&name.namespace) => {
-                    mesh.server_policies_among(mesh.policies_selecting(name))
+                    mesh.server_policies_among(mesh.specific_policies_selecting(name))
                 }
                 InvalidationKey::Endpoints(service) if has_limits(&service.namespace) => {
-                    mesh.policies_at(service)
+                    mesh.specific_policies_at(service)
                 }
                 _ => continue,
             };

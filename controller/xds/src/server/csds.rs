@@ -16,6 +16,7 @@ use xds_api::server::{ResourceState, ResourceStatus};
 
 use super::XdsShared;
 use super::query::{StreamContext, StreamQuery};
+use crate::interest::StreamId;
 
 /// Fits the whole mesh for a few clients, or the resource names for thousands.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
@@ -33,8 +34,6 @@ struct ClientStatusQuery {
 
 #[derive(Debug)]
 enum StatusReply {
-    /// The filter does not match the stream's node.
-    NotSelected,
     Config(Box<ClientConfig>),
     TooLarge,
 }
@@ -46,6 +45,10 @@ impl fmt::Debug for ClientStatusQuery {
 }
 
 impl StreamQuery for ClientStatusQuery {
+    fn selects(&self, _stream: StreamId, node: &str) -> bool {
+        (self.filter)(node)
+    }
+
     fn respond(&self, stream: StreamContext<'_>) {
         // The channel has a slot for each queried stream. Streams opened since can be ignored.
         drop(self.replies.try_send(self.reply(stream)));
@@ -54,9 +57,6 @@ impl StreamQuery for ClientStatusQuery {
 
 impl ClientStatusQuery {
     fn reply(&self, stream: StreamContext<'_>) -> StatusReply {
-        if !(self.filter)(stream.handle.node()) {
-            return StatusReply::NotSelected;
-        }
         if self.used_bytes.load(Ordering::Relaxed) > MAX_RESPONSE_BYTES {
             return StatusReply::TooLarge;
         }
@@ -85,7 +85,6 @@ pub(super) async fn client_status(
     };
     let permit = shared.broadcaster.acquire().await;
     let unresponsive = permit.broadcast(query, |reply| match reply {
-        StatusReply::NotSelected => {}
         StatusReply::Config(client) => clients.push(*client),
         StatusReply::TooLarge => too_large = true,
     });

@@ -92,6 +92,8 @@ pub(super) async fn open(
         host: first.node().and_then(HostReport::from_node),
     };
     drain.set_has_xds();
+    // Subscribe first, because a query waits for every registered stream.
+    let queries = shared.broadcaster.subscribe();
     let handle = shared.clients.register(client, drain.clone());
     shared.metrics.streams.inc();
     let now = Instant::now();
@@ -100,7 +102,7 @@ pub(super) async fn open(
         service,
         variant,
         published,
-        queries: shared.broadcaster.subscribe(),
+        queries,
         requests,
         memory,
         handle,

@@ -13,6 +13,7 @@ use xds_api::resource::Resource;
 use super::XdsShared;
 use super::query::{StreamContext, StreamQuery};
 use crate::cache::{MeshSnapshot, ResourceCache};
+use crate::interest::{ChangeReach, StreamId};
 use crate::scope::Dialect;
 use crate::session::{CachedSnapshot, ResourceUpdate};
 use controller_core::consensus::accepted;
@@ -30,6 +31,7 @@ struct PreviewQuery {
     current: Arc<MeshSnapshot>,
     next: Arc<MeshSnapshot>,
     next_cache: ResourceCache,
+    reach: ChangeReach,
     replies: mpsc::Sender<PreviewReply>,
 }
 
@@ -42,6 +44,10 @@ struct PreviewReply {
 }
 
 impl StreamQuery for PreviewQuery {
+    fn selects(&self, stream: StreamId, _node: &str) -> bool {
+        self.reach.includes(stream)
+    }
+
     fn respond(&self, stream: StreamContext<'_>) {
         let (session, handle) = (stream.session, stream.handle);
         let current = CachedSnapshot {
@@ -85,6 +91,7 @@ pub(super) async fn preview(
     let next = Arc::new(next);
     let query = |replies| PreviewQuery {
         current,
+        reach: shared.clients.reach_of(&next),
         next_cache: ResourceCache::with_snapshot(next.clone()),
         next,
         replies,

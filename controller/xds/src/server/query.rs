@@ -1,4 +1,4 @@
-//! Broadcasts a query to all of this controller's streams. Each replies from its own session
+//! Broadcasts a query to some of this controller's streams. Each replies from its own session
 //! between two steps of its work.
 
 use std::fmt::Debug;
@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::cache::ResourceCache;
 use crate::clients::{ClientRegistry, StreamHandle};
+use crate::interest::StreamId;
 use crate::session::Session;
 
 /// A stream that is blocked on a slow client misses this timeout.
@@ -25,8 +26,11 @@ pub(super) struct StreamContext<'a> {
     pub(super) single_type: bool,
 }
 
-/// A query for every stream. A stream holds it only while it replies.
+/// A query for some streams. A stream holds it only while it replies.
 pub(super) trait StreamQuery: Debug + Send + Sync {
+    /// Returns whether a stream of a node replies. The others are not woken.
+    fn selects(&self, stream: StreamId, node: &str) -> bool;
+
     /// Computes and sends one stream's reply.
     fn respond(&self, stream: StreamContext<'_>);
 }
@@ -80,12 +84,14 @@ impl QueryPermit<'_> {
         mut on_reply: impl FnMut(A),
     ) -> u32 {
         let queries = &self.broadcaster.queries;
-        let expected = queries.receiver_count();
+        let clients = &self.broadcaster.clients;
         // One slot for each queried stream. Streams opened later can be ignored.
-        let (replies, mut inbox) = mpsc::channel(expected.max(1));
+        let (replies, mut inbox) = mpsc::channel(queries.receiver_count().max(1));
         let query: Arc<dyn StreamQuery> = Arc::new(query(replies));
+        // Count first, because a stream that opens later may not see the query.
+        let expected = clients.count(|stream, node| query.selects(stream, node));
         queries.send_replace(Some(Arc::downgrade(&query)));
-        self.broadcaster.clients.notify_all();
+        clients.notify(|stream, node| query.selects(stream, node));
         let deadline = Instant::now() + REPLY_TIMEOUT;
         for received in 0..expected {
             match tokio::time::timeout_at(deadline, inbox.recv()).await {

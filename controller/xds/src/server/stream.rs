@@ -196,7 +196,9 @@ impl XdsStream {
     /// Replies to the current query, if it is still running.
     fn answer_query(&mut self) {
         let query = self.queries.borrow_and_update().clone();
-        if let Some(query) = query.and_then(|item| item.upgrade()) {
+        if let Some(query) = query.and_then(|item| item.upgrade())
+            && query.selects(self.handle.id(), self.handle.node())
+        {
             query.respond(StreamContext {
                 cache: &self.shared.cache,
                 session: &self.session,

@@ -17,7 +17,7 @@ use crate::server::message_reader::MessageReader;
 use crate::server::reports::{ResponseSender, decode_report};
 use crate::translate::served_gateway;
 use controller_core::traffic::{
-    FlowResolver, Reporter, Series, TapSession, Traffic, workload_party,
+    FlowResolver, Reporter, Series, TapSession, TapWatch, Traffic, workload_party,
 };
 use controller_core::util::rate_limit::{Rate, TokenBucket};
 use controller_model::Mesh;
@@ -66,11 +66,11 @@ impl TrafficStream {
         reports: &mut MessageReader,
         configs: &ResponseSender,
     ) -> Result<(), Status> {
-        let mut sessions = self.traffic.taps();
+        let mut watch = self.traffic.watch_taps(&self.client.workload);
         let mut sent = None;
         loop {
             // Also after each report, because the workload's labels may have changed.
-            let config = self.config(&sessions.borrow_and_update());
+            let config = self.config(&mut watch);
             if sent.as_ref() != Some(&config) {
                 configs.send(&*sent.insert(config)).await?;
             }
@@ -86,13 +86,13 @@ impl TrafficStream {
                     Err(status) if status.code() == Code::OutOfRange => return Err(status),
                     Ok(None) | Err(_) => return Ok(()),
                 },
-                Ok(()) = sessions.changed() => {}
+                () = watch.changed() => {}
             }
         }
     }
 
     /// Selects the taps that target this proxy.
-    fn config(&mut self, sessions: &[Arc<TapSession>]) -> ReportingConfig {
+    fn config(&mut self, watch: &mut TapWatch) -> ReportingConfig {
         let state = self.traffic.state();
         let party = self.party(state.mesh());
         let is_confirmed = |session| {
@@ -100,9 +100,7 @@ impl TrafficStream {
                 .iter()
                 .any(|(it, yes)| *yes && Arc::ptr_eq(it, session))
         };
-        let targeting = sessions
-            .iter()
-            .filter(|it| it.targets(state.mesh(), &party));
+        let targeting = watch.refresh(state.mesh(), &party).iter();
         self.taps = targeting.map(|it| (it.clone(), is_confirmed(it))).collect();
         ReportingConfig {
             interval_millis: u64::try_from(self.traffic.interval().as_millis()).unwrap_or(u64::MAX),

@@ -18,4 +18,6 @@ metadata: {name: maille-backups, namespace: maille-system}
 spec:
   accessModes: [ReadWriteOnce]
   resources:
+    # 5,000 proxies need 1 GiB, and 320 MiB more after each restore or rotation of the secrets,
+    # until you delete the earlier backups. See docs/reference/backups.md.
     requests: {storage: 2Gi}

@@ -1,4 +1,4 @@
-//! The cost of the table of `status`, and of `check`, does not depend on the size of the mesh.
+//! The cost of `status` and of `check` does not depend on the size of the mesh.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use maille_tests::cluster::Cluster;
 use maille_tests::mesh::service;
 use maille_tests::process::Process;
 use maille_tests::{proc_stats, tier};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// An unoptimised controller needs longer than the default to hash the largest mesh.
 const TIMEOUT: &str = "--timeout=55";
@@ -33,7 +33,7 @@ async fn cost(cluster: &Cluster, label: &str) -> anyhow::Result<(Duration, u64)>
         let change = service(&format!("{label}-{round}"), "app", "http");
         cluster.apply(&change.to_string()).await?;
         let before = proc_stats::cpu(pid)?;
-        for command in [&["check"][..], &["status"], &["status", "-owide"]] {
+        for command in [&["check"][..], &["status", "-ojson"], &["status", "-owide"]] {
             let output = cluster.cli(&[command, &[TIMEOUT]].concat()).await?;
             ensure!(output.code == Some(0), "{output:?}");
         }
@@ -64,8 +64,12 @@ async fn status_and_check_cost_the_same_in_a_large_mesh() -> anyhow::Result<()> 
 
     let brief = cluster.cli(&["status", "-owide"]).await?;
     ensure!(brief.stderr.contains("pass --hashes"), "{brief:?}");
-    // Programs get the hashes at any size.
-    let full = cluster.cli(&["status", "-ojson", TIMEOUT]).await?;
+    let brief = cluster.cli(&["status", "-ojson"]).await?;
+    let status: Value = serde_json::from_str(&brief.stdout)?;
+    ensure!(status[0]["meshHash"] == "", "{brief:?}");
+    ensure!(status[0]["resourceHashes"] == json!({}), "{brief:?}");
+    let full = ["status", "-ojson", "--hashes", TIMEOUT];
+    let full = cluster.cli(&full).await?;
     let status: Value = serde_json::from_str(&full.stdout)?;
     ensure!(
         status[0]["meshHash"].as_str().map(str::len) == Some(64),

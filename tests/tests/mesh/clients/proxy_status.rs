@@ -289,7 +289,11 @@ pub(crate) async fn check_expired_certificates_are_reported() -> anyhow::Result<
         "the survivor knows all",
         Duration::from_secs(30),
         async || {
-            let listed = cluster.admin(0).await?.proxies(ProxiesRequest {}).await?;
+            let listed = cluster
+                .admin(0)
+                .await?
+                .proxies(ProxiesRequest::default())
+                .await?;
             let listed = listed.into_inner().proxies;
             let is_listed = |sidecar: &Sidecar| listed.iter().any(|it| it.node == sidecar.node());
             ensure!(sidecars.iter().all(is_listed), "{listed:?}");

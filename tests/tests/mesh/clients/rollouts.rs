@@ -90,7 +90,7 @@ async fn client_resources(cluster: &Cluster, node: &str) -> anyhow::Result<BTree
 async fn resource_bytes(cluster: &Cluster) -> anyhow::Result<BTreeMap<String, u64>> {
     let proxies = wait::until("every controller responds", PUSH_TIMEOUT, async || {
         let mut admin = cluster.any_admin().await?;
-        let request = xds_api::maille::v1::ProxiesRequest {};
+        let request = xds_api::maille::v1::ProxiesRequest::default();
         let response = admin.proxies(request).await?.into_inner();
         let silent = &response.silent_controllers;
         ensure!(silent.is_empty(), "{silent:?} did not respond");

@@ -77,6 +77,11 @@ async fn only_complete_backups_count_and_their_time_survives_restarts() -> anyho
         .cli(&["snapshot", "inspect", &file.to_string_lossy()])
         .await?;
     ensure!(inspected.code == Some(0), "{inspected:?}");
+    let config = cluster.config_file("c1");
+    let rejected = cluster
+        .cli(&["snapshot", "inspect", &config.to_string_lossy()])
+        .await?;
+    ensure!(rejected.stderr.contains("is not a Maille"), "{rejected:?}");
     let report = check.passes("backup-recent").await?;
     report.expect("backup-recent", "ok", &["the last backup is"])?;
     let time = last_backup(&cluster).await?;
@@ -146,8 +151,13 @@ async fn retention_deletes_only_this_meshs_oldest_backups() -> anyhow::Result<()
     // The unit has no credentials that a rotation could invalidate.
     let rotated = cluster.cli(&["ca", "rotate-secrets"]).await?;
     ensure!(rotated.code == Some(0), "{rotated:?}");
+    let check = Checker::for_hosts(&cluster);
+    check
+        .warns("backup-recent", &["predates the rotation of the secrets"])
+        .await?;
 
     let first = run().await?.to_string_lossy().into_owned();
+    check.passes("backup-recent").await?;
     let series = &first[..first.len() - "2020-01-01T00-00-00.000Z.snapshot".len()];
     let backup_of = |year| format!("{series}{year}-01-01T00-00-00.000Z.snapshot");
 

@@ -86,7 +86,7 @@ async fn a_partitioned_controller_sheds_its_clients_to_the_others() -> anyhow::R
         Ok::<_, anyhow::Error>(())
     })
     .await?;
-    let request = api::ProxiesRequest {};
+    let request = api::ProxiesRequest::default();
     let proxies = cluster.admin(ISOLATED).await?.proxies(request).await?;
     let state = proxies
         .into_inner()

@@ -72,6 +72,7 @@ impl Fixture {
         let spec = json!({"selector": {"app": plan.name}, "ports": [port]});
         let service = object_in(&plan.namespace, "Service", &plan.name, &spec);
         let request = WorkloadsRequest {
+            labels: Default::default(),
             selector: Some(TrafficSelector {
                 namespace: plan.namespace.clone(),
                 kind: "Workload".to_owned(),

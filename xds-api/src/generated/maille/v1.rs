@@ -3066,7 +3066,7 @@ impl ::prost::Name for TrafficSelector {
         "type.googleapis.com/maille.v1.TrafficSelector".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TrafficRequest {
     /// From 10 s to 24 hours. Defaults to one minute. Traffic that is older than 15 minutes has no
     /// operation, and names only the owner of a peer.
@@ -3093,6 +3093,9 @@ pub struct TrafficRequest {
     /// Also returns the changes to the mesh in this many seconds before now, at most 24 hours.
     #[prost(uint32, tag = "10")]
     pub changes_seconds: u32,
+    /// Unless empty, one of these must select an end. An older controller ignores them.
+    #[prost(message, repeated, tag = "11")]
+    pub any_of: ::prost::alloc::vec::Vec<TrafficSelector>,
 }
 /// Nested message and enum types in `TrafficRequest`.
 pub mod traffic_request {
@@ -3442,11 +3445,18 @@ impl ::prost::Name for TapResponse {
         "type.googleapis.com/maille.v1.TapResponse".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WorkloadsRequest {
     /// For a Service, its endpoints.
     #[prost(message, optional, tag = "1")]
     pub selector: ::core::option::Option<TrafficSelector>,
+    /// Unless empty, lists only the workloads with these labels in the selector's namespace, and no
+    /// Services. An older controller ignores them.
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 impl ::prost::Name for WorkloadsRequest {
     const NAME: &'static str = "WorkloadsRequest";
@@ -3462,7 +3472,7 @@ impl ::prost::Name for WorkloadsRequest {
 pub struct WorkloadsResponse {
     #[prost(message, repeated, tag = "1")]
     pub workloads: ::prost::alloc::vec::Vec<WorkloadSummary>,
-    /// The `<namespace>/<name>` of the Services in the selector's namespace.
+    /// The `<namespace>/<name>` of each Service in the selector's namespace that has its name, if any.
     #[prost(string, repeated, tag = "2")]
     pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -4393,6 +4403,10 @@ pub struct GetRequest {
     pub name: ::prost::alloc::string::String,
     #[prost(enumeration = "Consistency", tag = "5")]
     pub consistency: i32,
+    /// Omits the routes and policies that cannot apply to this named Service or workload. The caller
+    /// must still evaluate the rest, and an older controller omits nothing.
+    #[prost(message, optional, tag = "6")]
+    pub related_to: ::core::option::Option<TrafficSelector>,
 }
 impl ::prost::Name for GetRequest {
     const NAME: &'static str = "GetRequest";
@@ -5217,6 +5231,9 @@ pub struct HealthResponse {
     /// Why this controller does not serve the mesh's feature level, with the remedy. Empty if it does.
     #[prost(string, tag = "14")]
     pub level_error: ::prost::alloc::string::String,
+    /// The newest issuance records that this controller lacks, and has not pruned. Absent if none.
+    #[prost(message, optional, tag = "15")]
+    pub missing_records: ::core::option::Option<MissingRecords>,
 }
 impl ::prost::Name for HealthResponse {
     const NAME: &'static str = "HealthResponse";
@@ -5226,6 +5243,28 @@ impl ::prost::Name for HealthResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.HealthResponse".into()
+    }
+}
+/// Consecutive issuance records that a controller lacks.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MissingRecords {
+    /// 1 if the controller has no earlier record. Some may then have been pruned before the loss.
+    #[prost(uint64, tag = "1")]
+    pub first: u64,
+    #[prost(uint64, tag = "2")]
+    pub last: u64,
+    /// Whether every other member lacks them too. Otherwise the controller is still fetching them.
+    #[prost(bool, tag = "3")]
+    pub is_lost: bool,
+}
+impl ::prost::Name for MissingRecords {
+    const NAME: &'static str = "MissingRecords";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.MissingRecords".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.MissingRecords".into()
     }
 }
 /// A proxy that has proved an unrevoked certificate under the mesh's roots, and is refused.
@@ -6560,7 +6599,11 @@ impl ::prost::Name for IssuanceRecord {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ProxiesRequest {}
+pub struct ProxiesRequest {
+    /// Unless 0, omits the clients that have ACKed this mesh index. An older controller ignores it.
+    #[prost(uint64, tag = "1")]
+    pub lagging_behind: u64,
+}
 impl ::prost::Name for ProxiesRequest {
     const NAME: &'static str = "ProxiesRequest";
     const PACKAGE: &'static str = "maille.v1";
@@ -6920,7 +6963,12 @@ impl ::prost::Name for SnapshotChunk {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordBackupRequest {}
+pub struct RecordBackupRequest {
+    /// The index of the snapshot's last log entry, or 0 if it is unknown. A snapshot from before the
+    /// latest rotation of the secrets or of the root is rejected.
+    #[prost(uint64, tag = "1")]
+    pub log_index: u64,
+}
 impl ::prost::Name for RecordBackupRequest {
     const NAME: &'static str = "RecordBackupRequest";
     const PACKAGE: &'static str = "maille.v1";
@@ -6955,6 +7003,12 @@ pub struct BackupStatus {
     /// `max_age_seconds` later.
     #[prost(uint64, tag = "3")]
     pub founded_at: u64,
+    /// Whether the cluster's secrets have been rotated since the last backup.
+    #[prost(bool, tag = "4")]
+    pub predates_secrets: bool,
+    /// Whether another root has become the active one since the last backup.
+    #[prost(bool, tag = "5")]
+    pub predates_root: bool,
 }
 impl ::prost::Name for BackupStatus {
     const NAME: &'static str = "BackupStatus";
@@ -13711,7 +13765,7 @@ impl ::prost::Name for LoadsHereResponse {
         "type.googleapis.com/maille.v1.LoadsHereResponse".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TrafficHereRequest {
     #[prost(message, optional, tag = "1")]
     pub envelope: ::core::option::Option<Envelope>,
@@ -13783,6 +13837,10 @@ pub struct IssuedHereResponse {
     /// One batch of encoded `IssuanceRecord`s, in order. Empty if there are none from that number on.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub records: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Whether the responder may never have had, or may have lost, the records before its oldest one.
+    /// Otherwise they were pruned.
+    #[prost(bool, tag = "2")]
+    pub may_lack_oldest: bool,
 }
 impl ::prost::Name for IssuedHereResponse {
     const NAME: &'static str = "IssuedHereResponse";

@@ -27,9 +27,9 @@ pub(super) struct ResourceData {
     pub(super) decisions: TrafficResponse,
     pub(super) by_pod: TrafficResponse,
     pub(super) inventory: WorkloadsResponse,
-    /// All those of the namespace that the user may read.
+    /// Those that may apply, and that the user may read.
     pub(super) policies: Vec<Object>,
-    /// The routes of the namespace, to resolve the targets of policies.
+    /// The routes that may apply, to resolve the targets of policies.
     pub(super) route_objects: Vec<Object>,
 }
 
@@ -107,8 +107,8 @@ impl ResourceData {
             ),
             query(client, at_server(by_pod)),
             inventory(client, Some(selector.clone())),
-            list(client.clone(), &policy_kinds, &selector.namespace),
-            list(client.clone(), &ROUTE_KINDS, &selector.namespace),
+            list(client.clone(), &policy_kinds, selector),
+            list(client.clone(), &ROUTE_KINDS, selector),
         )?;
         Ok(Self {
             inbound,
@@ -139,12 +139,18 @@ impl ResourceData {
     }
 }
 
-async fn list(mut client: Client, kinds: &[&str], namespace: &str) -> Result<Vec<Object>, Status> {
+/// Lists at least the objects that apply to a resource.
+async fn list(
+    mut client: Client,
+    kinds: &[&str],
+    resource: &TrafficSelector,
+) -> Result<Vec<Object>, Status> {
     let mut objects = Vec::new();
     for &kind in kinds {
         let request = GetRequest {
             kind: kind.to_owned(),
-            namespace: namespace.to_owned(),
+            namespace: resource.namespace.clone(),
+            related_to: Some(resource.clone()),
             consistency: xds_api::maille::v1::Consistency::Stale.into(),
             ..GetRequest::default()
         };

@@ -1,5 +1,5 @@
-//! Checks for what an accident leaves behind: refused proxies, deleted files and a wrong cluster
-//! time. Pure.
+//! Checks for what an accident leaves behind: refused proxies, deleted files, lost issuance
+//! records and a wrong cluster time. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -115,14 +115,42 @@ fn data_intact(survey: &Survey) -> Finding {
             list_names(&controller.health.missing_files)
         )
     });
+    let damaged = Vec::from_iter(damaged);
+    if damaged.is_empty()
+        && let Some(finding) = missing_records(survey)
+    {
+        return finding;
+    }
     Finding::from_offenders(
         CheckId::DataIntact,
-        &Vec::from_iter(damaged),
+        &damaged,
         "every controller has all its files",
         &format!(
             "these files have been deleted or truncated, so a restart would lose the controller's data; run `maille snapshot save mesh.snapshot` now, and then replace the data of one controller at a time, or restore that snapshot; {GUIDE}"
         ),
     )
+}
+
+/// Lost records do not affect traffic, so they are only a warning.
+fn missing_records(survey: &Survey) -> Option<Finding> {
+    let gaps = survey.controllers.iter().filter_map(|controller| {
+        let gap = controller.health.missing_records?;
+        Some((&controller.name, gap))
+    });
+    let (name, gap) = gaps.max_by_key(|(_, gap)| (gap.is_lost, gap.last))?;
+    let records = match gap.first {
+        1 => format!("the issuance records up to {}", gap.last),
+        first => format!("the issuance records {first} to {}", gap.last),
+    };
+    let finding = Finding::new(
+        CheckId::DataIntact,
+        !gap.is_lost,
+        format!("{name} is fetching {records} from the other controllers"),
+        format!(
+            "{records} are lost: no controller has them, so keep the backups from before the loss; see docs/reference/backups.md"
+        ),
+    );
+    Some(finding.or_warning())
 }
 
 fn cluster_time(survey: &Survey) -> Finding {

@@ -1,4 +1,4 @@
-//! The check of the last backup's age. Pure.
+//! The check that the last backup is recent, and follows the last rotation. Pure.
 
 use jiff::SignedDuration;
 use xds_api::generated::maille::v1::BackupStatus;
@@ -22,6 +22,12 @@ fn check_age(statuses: &[BackupStatus], now: u64) -> Finding {
         let detail = "a wrong clock has dated the last backup in the future, so its age is unknown; save a new one";
         return Finding::failed(ID, detail.to_owned()).or_warning();
     }
+    if last_at > 0
+        && let Some(problem) = rotation_problem(statuses, last_at)
+    {
+        let detail = format!("{problem}; see docs/guides/backup-and-restore.md");
+        return Finding::failed(ID, detail).or_warning();
+    }
     let age = (last_at > 0).then(|| now.saturating_sub(last_at));
     let last = age.map_or("no backup is recorded".to_owned(), |age| {
         format!("the last backup is {} old", format_seconds(age))
@@ -42,6 +48,24 @@ fn check_age(statuses: &[BackupStatus], now: u64) -> Finding {
     Finding::new(ID, waited <= limit, last, overdue).or_warning()
 }
 
+fn rotation_problem(statuses: &[BackupStatus], last_at: u64) -> Option<&'static str> {
+    // A controller that lags behind may not know of the last backup yet.
+    let current = || statuses.iter().filter(|it| it.last_at == last_at);
+    if current().any(|it| it.predates_secrets) {
+        Some(
+            "the last backup predates the rotation of the secrets, so it restores only with the \
+             old ones; take a backup, and copy the new secrets",
+        )
+    } else if current().any(|it| it.predates_root) {
+        Some(
+            "the last backup predates the rotation of the root CA, so its restore would lock \
+             hosts out; take a backup",
+        )
+    } else {
+        None
+    }
+}
+
 fn format_seconds(seconds: u64) -> String {
     format!("{:#}", SignedDuration::from_secs(seconds.cast_signed()))
 }
@@ -57,6 +81,7 @@ mod tests {
                 last_at,
                 max_age_seconds: 100,
                 founded_at: 1_000,
+                ..BackupStatus::default()
             };
             check_age(&[status], now).is_warning()
         };

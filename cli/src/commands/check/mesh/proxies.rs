@@ -36,7 +36,12 @@ pub(super) async fn findings(
 ) -> Vec<Finding> {
     let lifetime = authority.map(|it| i64::from(it.leaf_lifetime_seconds));
     let response = cluster
-        .call(async |mut client| Ok(client.proxies(api::ProxiesRequest {}).await?.into_inner()))
+        .call(async |mut client| {
+            Ok(client
+                .proxies(api::ProxiesRequest::default())
+                .await?
+                .into_inner())
+        })
         .await;
     let mut response = match response {
         Ok(response) => response,

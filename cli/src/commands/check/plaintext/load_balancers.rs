@@ -1,6 +1,8 @@
 //! Finds the Services whose pods a load balancer calls directly. Such a Service can have the type
 //! ClusterIP.
 
+use std::collections::BTreeMap;
+
 use cli_core::kubernetes::objects::{
     Ingress, IngressClass, IntOrString, ObjectExt, Service, ServicePort,
 };
@@ -51,9 +53,10 @@ impl Backend {
         Backend::new(namespace.text(), service["name"].text(), port)
     }
 
-    fn resolve(&self, services: &[Service]) -> Vec<CalledPort> {
-        let is_named = |it: &&Service| it.name() == self.name && it.namespace() == self.namespace;
-        let Some(service) = services.iter().find(is_named).filter(|it| !is_gateway(it)) else {
+    /// `services` has the Services by namespace and name.
+    fn resolve(&self, services: &BTreeMap<(&str, &str), &Service>) -> Vec<CalledPort> {
+        let found = services.get(&(self.namespace.as_str(), self.name.as_str()));
+        let Some(service) = found.copied().filter(|it| !is_gateway(it)) else {
             return Vec::new();
         };
         let ports = service::ports(service).filter(|port| self.selects(port));
@@ -106,6 +109,8 @@ pub(super) async fn called_ports(
         ));
     }
     let gap = gap.or(ingresses.err().or(classes.err()).as_ref().map(one_line));
+    let by_name = services.iter().map(|it| ((it.namespace(), it.name()), it));
+    let services = &BTreeMap::from_iter(by_name);
     (
         backends
             .iter()

@@ -1,5 +1,7 @@
 //! Checks of the pods that the node daemon meshes.
 
+use std::collections::BTreeSet;
+
 use cli_core::kubernetes::objects::{Namespace, ObjectExt, Pod, find_named};
 use cli_core::kubernetes::{Kubernetes, pod};
 use serde_json::Value;
@@ -63,15 +65,16 @@ fn is_selected(object: &Pod, namespaces: &[Namespace]) -> bool {
 
 /// `daemons` is `None` if the node mode is not enabled.
 fn unenrolled(pods: &[&Pod], namespaces: &[Namespace], daemons: Option<&[Pod]>) -> Finding {
+    let served_nodes: Option<BTreeSet<&str>> = daemons.map(|daemons| {
+        let ready = daemons.iter().filter(|daemon| pod::is_ready(daemon));
+        ready.filter_map(pod::node_name).collect()
+    });
     let reason = |it: &Pod| {
-        let Some(daemons) = daemons else {
+        let Some(served_nodes) = &served_nodes else {
             return Some("node.enabled is not set in the chart maille".to_owned());
         };
         let node = pod::node_name(it)?;
-        if !daemons
-            .iter()
-            .any(|daemon| pod::node_name(daemon) == Some(node) && pod::is_ready(daemon))
-        {
+        if !served_nodes.contains(node) {
             return Some(format!("no node daemon is ready on {node}"));
         }
         if let Some(error) = it.annotation(ERROR_ANNOTATION) {

@@ -13,6 +13,7 @@ use xds_api::generated::maille::v1 as api;
 
 use crate::commands::check::plaintext::{is_skipped, strict_ports};
 use crate::commands::check::{CheckId, Finding};
+use crate::selectors::PodSelectors;
 use xds_api::network_policy::selects;
 use xds_api::ports;
 
@@ -28,6 +29,15 @@ struct ScrapeSources {
     services: Vec<Service>,
     pod_monitors: Vec<Value>,
     service_monitors: Vec<Value>,
+}
+
+impl ScrapeSources {
+    fn service_selectors(&self) -> PodSelectors<'_, Service> {
+        PodSelectors::new(&self.services, |service| {
+            let selector = service.spec.as_ref()?.selector.clone()?;
+            (!selector.is_empty()).then(|| (service.namespace(), selector))
+        })
+    }
 }
 
 /// Checks the `meshed` pods. `only` is their namespace, if they are limited to one.
@@ -52,9 +62,10 @@ pub(super) async fn finding(
         pod_monitors: pod_monitors.unwrap_or_default(),
         service_monitors: service_monitors.unwrap_or_default(),
     };
+    let services = sources.service_selectors();
     let mut scraped = Vec::new();
     for pod in meshed {
-        let ports = scraped_ports(pod, &sources).into_iter();
+        let ports = scraped_ports(pod, &sources, &services).into_iter();
         let ports = ports.filter(|port| *port != SIDECAR_METRICS_PORT && !is_skipped(pod, *port));
         scraped.extend(ports.map(|port| api::NamedPort {
             namespace: pod.namespace().to_owned(),
@@ -84,7 +95,11 @@ fn evaluate(closed: &[api::NamedPort]) -> Finding {
     .or_warning()
 }
 
-fn scraped_ports(pod: &Pod, sources: &ScrapeSources) -> BTreeSet<u32> {
+fn scraped_ports(
+    pod: &Pod,
+    sources: &ScrapeSources,
+    services: &PodSelectors<'_, Service>,
+) -> BTreeSet<u32> {
     let declared = pod::app_containers(pod).flat_map(pod::declared_ports);
     let mut ports = BTreeSet::from_iter(annotated_ports(pod, declared));
     for monitor in monitors_of(pod, &sources.pod_monitors) {
@@ -93,8 +108,8 @@ fn scraped_ports(pod: &Pod, sources: &ScrapeSources) -> BTreeSet<u32> {
             ports.extend(fields.filter_map(|field| resolve(pod, &endpoint[field])));
         }
     }
-    let services = sources.services.iter();
-    for service in services.filter(|service| service::selects(service, pod)) {
+    let labels = pod.metadata.labels.clone().unwrap_or_default();
+    for service in services.matching(pod.namespace(), &labels) {
         let target = |port: &ServicePort| pod::resolve_port(pod, port.target_port.as_ref()?);
         ports.extend(annotated_ports(
             service,

@@ -55,7 +55,9 @@ pub(super) struct Inventory {
     service_scope: Option<Option<String>>,
     /// Whether all ReferenceGrants are known.
     has_all_grants: bool,
-    /// The routes and policies that are not translated, and the Ingresses of other namespaces.
+    /// The namespace and the name of each Service that a `TrafficPolicy` targets.
+    with_traffic_policy: BTreeSet<(String, String)>,
+    /// The routes and policies that are not translated, and all Ingresses.
     others: other_routes::OtherObjects,
 }
 
@@ -101,7 +103,7 @@ impl Inventory {
             .of_kind("Ingress")
             .chain(inventory.of_kind("IngressClass"));
         if other_routes::are_needed(owners) {
-            inventory.others = other_routes::OtherObjects::list(&cluster, own.as_deref()).await;
+            inventory.others.list(&cluster, own.as_deref()).await;
         }
         for (namespace, name) in inventory.header_config_maps() {
             let path = format!("/api/v1/namespaces/{namespace}/configmaps/{name}");
@@ -162,6 +164,14 @@ impl Inventory {
 
     fn insert(&mut self, kind: &'static str, object: Value) -> Option<Value> {
         let (namespace, name) = name_of(&object);
+        if kind == "TrafficPolicy" {
+            let service = object["spec"]["targetRef"]["name"].text().to_owned();
+            self.with_traffic_policy
+                .insert((namespace.to_owned(), service));
+        } else if kind == "Ingress" {
+            // `--class` leaves some of these out of the translation.
+            self.others.add(kind, object.clone(), namespace);
+        }
         self.objects
             .insert((kind, namespace.to_owned(), name.to_owned()), object)
     }
@@ -196,11 +206,10 @@ impl Environment for Inventory {
             let name = port["name"].as_str().unwrap_or_default().to_owned();
             Some((name, u16::try_from(port["port"].as_u64()?).ok()?))
         });
-        let is_target =
-            |it: &Value| name_of(it).0 == namespace && it["spec"]["targetRef"]["name"] == name;
+        let key = (namespace.to_owned(), name.to_owned());
         ServiceLookup::Found {
             ports: ports.collect(),
-            has_traffic_policy: self.of_kind("TrafficPolicy").any(is_target),
+            has_traffic_policy: self.with_traffic_policy.contains(&key),
         }
     }
 
@@ -211,10 +220,7 @@ impl Environment for Inventory {
 
     fn other_routes(&self, gateway: (&str, &str), hostname: &str) -> Vec<OtherRoute> {
         let is_known = self.get("Gateway", gateway.0, gateway.1).is_some();
-        // `--class` leaves some of these Ingresses out of the translation.
-        let ingresses = self.of_kind("Ingress");
-        self.others
-            .routes(ingresses, is_known.then_some(gateway), hostname)
+        self.others.routes(is_known.then_some(gateway), hostname)
     }
 
     fn service_spec(&self, namespace: &str, name: &str) -> Option<Value> {

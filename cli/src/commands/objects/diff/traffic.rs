@@ -90,7 +90,7 @@ impl ImpactView {
             seconds if seconds % 60 == 0 => format!("{} min", seconds / 60),
             seconds => format!("{seconds} s"),
         };
-        let flows = pluralize(self.flows, "flow", "flows");
+        let flows = pluralize(self.flows, "related flow", "related flows");
         if self.changes.is_empty() {
             return format!("of {flows} in the last {window}, none changes its result\n");
         }

@@ -1,6 +1,6 @@
 //! The tables of `maille get`: one for each kind, with the columns that the controller sends.
 
-use cli_core::cluster::Cluster;
+use cli_core::cluster::{Client, Cluster};
 use cli_core::failure::Outcome;
 use cli_core::printer::{Format, Printer, Rows, or_dash, print_data, truncated_list};
 use xds_api::generated::maille::v1 as api;
@@ -13,7 +13,7 @@ pub(in crate::commands) async fn print(
     cluster: &Cluster,
     printer: Printer,
 ) -> Outcome {
-    let proxies = proxies_if_shown(cluster, printer).await?;
+    let proxies = proxies_if_shown(objects, cluster, printer).await?;
     let kinds = objects.chunk_by(|a, b| a.kind == b.kind);
     let tables: Vec<String> = kinds
         .map(|objects| printer.table(&rows(objects, &proxies)))
@@ -22,13 +22,14 @@ pub(in crate::commands) async fn print(
     print_data(&tables.join(if is_list { "" } else { "\n" }))
 }
 
-/// Lists the proxies, if the format has the column SYNC.
+/// Lists the lagging proxies, if the format has the column SYNC.
 pub(super) async fn proxies_if_shown(
+    objects: &[api::Object],
     cluster: &Cluster,
     printer: Printer,
 ) -> Outcome<Vec<api::Proxy>> {
     if printer.format() == Format::Wide {
-        Ok(cluster.proxies().await?.proxies)
+        lagging_proxies(objects, cluster).await
     } else {
         Ok(Vec::new())
     }
@@ -67,6 +68,20 @@ fn split<'a>(cells: &'a [String], object: &api::Object) -> (&'a [String], &'a [S
         Some((warnings, wide)) => (narrow, wide, warnings),
         None => (narrow, wide, ""),
     }
+}
+
+/// Lists at least the proxies that lack the last change of one of some objects.
+pub(in crate::commands) async fn lagging_proxies(
+    objects: &[api::Object],
+    cluster: &Cluster,
+) -> Outcome<Vec<api::Proxy>> {
+    let newest = objects.iter().map(|object| object.changed_at).max();
+    let request = api::ProxiesRequest {
+        lagging_behind: newest.unwrap_or_default(),
+    };
+    let call = async |mut client: Client| client.proxies(request).await;
+    let response = cluster.request("cannot list the proxies", call).await?;
+    Ok(response.proxies)
 }
 
 /// Describes whether all proxies have acknowledged the change at a mesh index.

@@ -39,7 +39,7 @@ pub(super) async fn run(
         if printer.is_structured() {
             print_each(&changed, printer)?;
         } else if !changed.is_empty() {
-            let proxies = table::proxies_if_shown(cluster, printer).await?;
+            let proxies = table::proxies_if_shown(&changed, cluster, printer).await?;
             for objects in changed.chunk_by(|a, b| a.kind == b.kind) {
                 print_data(&table.append(objects, &proxies, printer))?;
             }

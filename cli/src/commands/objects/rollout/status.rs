@@ -8,6 +8,7 @@ use cli_core::printer::{Printer, eprint};
 use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
 
+use crate::commands::operate::status::fetch_brief;
 use crate::objects::query;
 
 /// The delay between two reads of the status. It limits the load in a busy mesh.
@@ -60,11 +61,10 @@ pub(super) async fn run(
 /// Reads the mesh index and the rollout in progress.
 async fn current(cluster: &Cluster) -> Outcome<(u64, Option<api::Rollout>)> {
     let response = cluster.call(async |mut client| {
-        // `Status` reads the local state, which this request brings up to date.
+        // The status shows the local state, which this request brings up to date.
         let request = api::AwaitChangeRequest::default();
         let index = client.await_change(request).await?.into_inner().index;
-        let status = client.status(api::StatusRequest {}).await?.into_inner();
-        Ok((index, status.rollout))
+        Ok((index, fetch_brief(client).await?.rollout))
     });
     response.await.map_err(failed)
 }

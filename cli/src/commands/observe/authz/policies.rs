@@ -4,28 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cli_core::traffic::PartyView;
 use serde::Serialize;
-use xds_api::maille::v1::party::Kind;
-use xds_api::maille::v1::{Mesh, Party, TrafficRow, WorkloadSummary};
+use xds_api::maille::v1::{Mesh, TrafficRow, WorkloadSummary};
 
 use super::evidence::{self, Evidence};
 use super::operations::{Operation, operations};
+use super::workloads::{Labels, OwnerIndex};
 use crate::args::traffic::AuthzSuggest;
 
-/// The prefixes of labels that differ between an owner's pods or revisions.
-const VOLATILE_LABELS: [&str; 10] = [
-    "apps.kubernetes.io/pod-index",
-    "batch.kubernetes.io/",
-    "controller-revision-hash",
-    "controller-uid",
-    "job-name",
-    "maille.dev/",
-    "pod-template-",
-    "rollouts-pod-template-hash",
-    "statefulset.kubernetes.io/",
-    "topology.kubernetes.io/",
-];
-
-type Labels = BTreeMap<String, String>;
 /// The operations of each client identity on each port. Plaintext has the empty identity.
 type Clients<'a> = BTreeMap<&'a str, BTreeMap<u32, BTreeSet<&'a str>>>;
 
@@ -79,7 +64,7 @@ pub(super) struct Suggestion {
     pub(super) warnings: BTreeSet<String>,
 }
 
-/// Builds a policy for each server. `workloads` are all those of the servers' namespaces.
+/// Builds a policy for each server. `workloads` are at least those that the policies select.
 pub(super) fn suggest(
     args: &AuthzSuggest,
     rows: &[TrafficRow],
@@ -119,10 +104,11 @@ pub(super) fn suggest(
             "no rules for {server}: without a policy it stays as open as it is now, even to the traffic that is not admitted"
         ));
     }
+    let workloads = OwnerIndex::new(workloads);
     // Replicas on hosts have the same labels, and so share a policy.
     let mut targets: BTreeMap<(String, Target), (String, Clients<'_>)> = BTreeMap::new();
     for (server, clients) in servers {
-        let Some(target) = suggestion.target(&server, workloads) else {
+        let Some(target) = suggestion.target(&server, &workloads) else {
             continue;
         };
         let entry = targets.entry((server.namespace.clone(), target));
@@ -187,26 +173,12 @@ impl Suggestion {
     }
 
     /// Returns what selects a server: a Service, or the labels that all its pods have.
-    fn target(&mut self, server: &PartyView, workloads: &[WorkloadSummary]) -> Option<Target> {
+    fn target(&mut self, server: &PartyView, workloads: &OwnerIndex<'_>) -> Option<Target> {
         if server.kind == PartyView::SERVICE {
             let name = server.name.clone();
             return Some(Target::TargetRef { name });
         }
-        let is_member =
-            |party: &Party| party.kind() == Kind::Workload && PartyView::owner_of(party) == *server;
-        let neighbours = workloads
-            .iter()
-            .filter(|it| it.party.iter().any(|it| it.namespace == server.namespace));
-        let (members, others): (Vec<_>, Vec<_>) =
-            neighbours.partition(|it| it.party.iter().any(is_member));
-        let mut labels = members
-            .first()
-            .map(|it| it.labels.clone())
-            .unwrap_or_default();
-        labels.retain(|key, value| {
-            !VOLATILE_LABELS.iter().any(|prefix| key.starts_with(prefix))
-                && members.iter().all(|it| it.labels.get(key) == Some(value))
-        });
+        let labels = workloads.stable_labels(server);
         if labels.is_empty() {
             let warning = format!(
                 "no policy for {server}: it no longer exists, or has no labels to select it by"
@@ -214,17 +186,12 @@ impl Suggestion {
             self.warnings.insert(warning);
             return None;
         }
-        let has_labels = |it: &&&WorkloadSummary| {
-            it.labels != labels
-                && labels
-                    .iter()
-                    .all(|(key, value)| it.labels.get(key) == Some(value))
-        };
-        for other in others.iter().filter(has_labels).flat_map(|it| &it.party) {
-            let other = PartyView::owner_of(other);
-            self.warnings.insert(format!(
-                "the policy for {server} also selects {other}, which has the same labels"
-            ));
+        for other in workloads.owners_with_more(&server.namespace, &labels) {
+            if other != server {
+                self.warnings.insert(format!(
+                    "the policy for {server} also selects {other}, which has the same labels"
+                ));
+            }
         }
         Some(Target::Selector {
             match_labels: labels,

@@ -10,6 +10,7 @@ use xds_api::maille::v1::TrafficRequest;
 use xds_api::maille::v1::traffic_request::Dimension;
 
 use super::policies::suggest;
+use super::workloads;
 use crate::args::traffic::AuthzSuggest;
 
 pub(super) async fn run(args: &AuthzSuggest, cluster: &Cluster, printer: Printer) -> Outcome {
@@ -35,7 +36,7 @@ pub(super) async fn run(args: &AuthzSuggest, cluster: &Cluster, printer: Printer
         let remedy = "pass --ports-only, or ask for that permission";
         return Err(Failure::new(Exit::Denied, message).hint(remedy));
     }
-    let workloads = traffic::workloads(cluster, &namespace).await?.workloads;
+    let workloads = workloads::fetch(cluster, &namespace, &response.rows).await?;
     let suggestion = suggest(args, &response.rows, &workloads);
     for warning in traffic::notes(&response).iter().chain(&suggestion.warnings) {
         eprint(&format!("warning: {warning}"));

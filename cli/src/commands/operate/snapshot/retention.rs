@@ -1,68 +1,98 @@
-//! The names and the retention of the backups in a directory.
+//! Decides which backups of a series are trimmed and deleted.
 //!
-//! Retention applies to one incarnation and one key-encryption key. A mesh that has started empty
-//! after the loss of its disks therefore never deletes the backups that its restore needs. After a
-//! rotation of the secrets, the backups for the user's earlier copy of them remain.
+//! A file loses issuance records only if a later one, which is verified and on disk, has them. The
+//! newest backup is never changed.
 
-use std::fs::{self, DirEntry};
 use std::io;
 use std::path::Path;
-use std::time::Duration;
 
 use cli_core::printer::eprint;
-use jiff::Timestamp;
-use jiff::civil::DateTime;
 
-/// The prefix of a file that is still being written.
-pub(super) const PARTIAL: &str = ".maille-partial-";
-/// Writing takes seconds, so the writer of an older partial file was killed.
-const PARTIAL_LIFETIME: Duration = Duration::from_secs(3600);
-/// Sorts by time, and has no colons, which some network file systems reject.
-const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3fZ";
+use super::partial;
+use super::series::BackupFile;
 
-/// Returns the prefix of the backups that replace each other.
-pub(super) fn series(incarnation: u64, key_id: &str) -> String {
-    let key = key_id.replace(|it: char| !it.is_ascii_alphanumeric(), "-");
-    format!("maille-{incarnation}-{key}-")
+/// The backups of a series, oldest first.
+#[derive(Debug)]
+pub(super) struct Retention<'a> {
+    pub(super) directory: &'a Path,
+    pub(super) backups: Vec<BackupFile>,
+    /// Whether the controller lacks records that it has not pruned. An older backup may then have
+    /// their only copy. Otherwise, the records that only it has are past their retention.
+    pub(super) lacks_records: bool,
 }
 
-pub(super) fn file_name(series: &str, time: Timestamp) -> String {
-    format!("{series}{}.snapshot", time.strftime(TIME_FORMAT))
-}
+impl Retention<'_> {
+    /// Deletes all but `keep` backups, and trims the others. The new backup is the last one.
+    pub(super) fn prune(mut self, keep: usize) -> io::Result<()> {
+        partial::delete_abandoned(self.directory, partial::is_old)?;
+        let surplus = self.backups.len().saturating_sub(keep);
+        let mut retained = self.backups.split_off(surplus);
+        // Oldest first: if one cannot be deleted, a retried job must not displace the newer ones.
+        for backup in std::mem::take(&mut self.backups) {
+            if self.is_protected(&backup) {
+                eprint(&format!(
+                    "retained {}: it may have the only copy of issuance records",
+                    backup.path.display()
+                ));
+                self.backups.push(backup);
+            } else {
+                partial::delete(&backup.path)?;
+            }
+        }
+        self.backups.append(&mut retained);
+        self.trim().map(drop)
+    }
 
-fn is_backup(name: &str, series: &str) -> bool {
-    let rest = name.strip_prefix(series);
-    let time = rest.and_then(|rest| rest.strip_suffix(".snapshot"));
-    time.is_some_and(|time| DateTime::strptime(TIME_FORMAT, time).is_ok())
-}
-
-/// Deletes abandoned partial files, and all but `keep` backups. `newest` remains even if the clock
-/// has gone back.
-pub(super) fn prune(directory: &Path, series: &str, newest: &str, keep: usize) -> io::Result<()> {
-    let mut older = Vec::new();
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        let name = entry.file_name().to_string_lossy().into_owned();
-        if name != newest && is_backup(&name, series) {
-            older.push(entry.path());
-        } else if name.starts_with(PARTIAL) && age(&entry) > Some(PARTIAL_LIFETIME) {
-            delete(&entry.path())?;
+    /// Frees at least `needed` bytes for a new backup, and returns whether that was possible.
+    ///
+    /// Prefers the steps that lose nothing, and deletes no backup unless that can be enough.
+    pub(super) fn make_room(&mut self, needed: u64) -> io::Result<bool> {
+        let needed = needed.max(1);
+        let mut freed = partial::delete_abandoned(self.directory, partial::is_old_or_unlocked)?;
+        loop {
+            // On a full disk, even a trimmed copy fits only after a deletion.
+            freed += self.trim()?;
+            if freed >= needed {
+                return Ok(true);
+            }
+            let deletable = self.deletable();
+            let bytes = deletable.iter().map(|index| self.backups[*index].bytes);
+            if freed + bytes.sum::<u64>() < needed {
+                return Ok(false);
+            }
+            let oldest = self.backups.remove(deletable[0]);
+            partial::delete(&oldest.path)?;
+            freed += oldest.bytes;
         }
     }
-    older.sort();
-    older.truncate((older.len() + 1).saturating_sub(keep));
-    // Oldest first: if one cannot be deleted, a retried job must not displace the newer ones.
-    older.iter().try_for_each(|file| delete(file))
-}
 
-fn age(entry: &DirEntry) -> Option<Duration> {
-    entry.metadata().ok()?.modified().ok()?.elapsed().ok()
-}
+    /// Returns the indexes of the unprotected backups before the newest one that can be restored.
+    fn deletable(&self) -> Vec<usize> {
+        let newest = self.backups.iter().rposition(BackupFile::is_readable);
+        let older = 0..newest.unwrap_or(0);
+        Vec::from_iter(older.filter(|index| !self.is_protected(&self.backups[*index])))
+    }
 
-fn delete(file: &Path) -> io::Result<()> {
-    match fs::remove_file(file) {
-        // Several hosts may share the directory.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result.inspect(|()| eprint(&format!("deleted {}", file.display()))),
+    fn is_protected(&self, backup: &BackupFile) -> bool {
+        self.lacks_records && backup.has_unique_records()
+    }
+
+    /// Trims each backup for which there is space, and returns the freed bytes.
+    fn trim(&mut self) -> io::Result<u64> {
+        let mut freed = 0;
+        for backup in &mut self.backups {
+            match backup.trim(self.directory) {
+                Ok(bytes) => freed += bytes,
+                // The next run that needs the space tries again.
+                Err(error) if partial::is_out_of_space(&error) => {}
+                // Another host has deleted it.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(freed)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,6 +1,7 @@
 //! The archive of the last day, and the copies of other controllers' periods.
 
 use super::*;
+use crate::traffic::slot::Millis;
 use crate::traffic::workload::{Tiers, WorkloadTraffic};
 
 const ARCHIVE_BYTES: usize = 8 << 10;
@@ -48,7 +49,7 @@ fn a_day_of_new_pods_and_paths_keeps_exact_totals_in_a_small_archive() {
         workload.expire(end * 1_000, ARCHIVE_BYTES);
         report(&mut workload.own, end);
     }
-    assert!(workload.bytes()[1] <= ARCHIVE_BYTES + 2 * size_of::<Tiers>());
+    assert!(workload.bytes().archive <= ARCHIVE_BYTES);
     assert_eq!(
         query(&workload, 86_400, 86_400, &[]),
         ["web > api: 86400 in 86400 s"]
@@ -61,7 +62,9 @@ fn a_day_of_new_pods_and_paths_keeps_exact_totals_in_a_small_archive() {
         .filter(|(it, ..)| !it.flow.operation.is_empty());
     assert!(paths.count() >= 90, "old paths must not use up the limit");
     workload.expire(2 * 86_400_000, ARCHIVE_BYTES);
-    assert_eq!((workload.bytes(), workload.is_active()), ([0, 0], false));
+    let histories = workload.histories(Millis::MAX, &[]);
+    assert!(histories.iter().all(|history| history.bytes() == 0));
+    assert!(!workload.is_active());
 }
 
 #[test]

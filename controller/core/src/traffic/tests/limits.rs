@@ -5,6 +5,7 @@ use proptest::{prop_assert, prop_assert_eq, proptest};
 use xds_api::maille::v1::LatencyHistogram;
 
 use super::*;
+use crate::traffic::series::Fold;
 
 /// The last limit of folding, and the series that takes everything beyond it.
 const MAX_SERIES: usize = 513;
@@ -83,6 +84,7 @@ proptest! {
     fn folding_and_shrinking_keep_totals_exact_and_bound_the_size(
         reports in vec((vec((0..4_000u32, 1..1_000u64), 1..100), 0..10u8), 1..30),
         budget in 0..600_000usize,
+        fold_count in 0..=3usize,
     ) {
         let mut history = connected(pod("api", 1));
         let (mut total, mut now) = (TrafficStats::default(), 0);
@@ -99,6 +101,10 @@ proptest! {
             prop_assert!(history.bytes() <= budget || history.slots().count() <= MIN_SLOTS);
             prop_assert!(history.series().count() <= MAX_SERIES);
         }
+        for step in &[Fold::Peer, Fold::Operation, Fold::Everything][..fold_count] {
+            history.fold_stored(*step);
+        }
+        prop_assert!(fold_count < 3 || history.series().count() == 1);
         let mut scenario = Scenario::at(now / 1_000, vec![history]);
         scenario.request = grouped_by(Granularity::None);
         scenario.request.window_seconds = 900;

@@ -13,7 +13,6 @@ use super::*;
 use crate::status::writer::AckSource;
 use crate::stub;
 use crate::sync::K8sSyncMetrics;
-use crate::sync::compact::CompactList;
 use crate::sync::metrics::KindLabels;
 use crate::sync::pending::ItemKey;
 use controller_core::consensus::testing::FakeConsensus;
@@ -22,6 +21,8 @@ use controller_model::testing::observe::{k8s_service, pod, source};
 use controller_model::{
     AnyObject, Command, Instance, MeshMode, Name, ObjectKey, Observe, ObservedObject,
 };
+
+mod pods;
 
 #[derive(Debug)]
 struct NoClients;
@@ -37,16 +38,17 @@ fn new_syncer(log: &Arc<FakeConsensus>) -> K8sSyncer {
     syncer_with(stub::client(|path, _| unreachable!("{path}")), log)
 }
 
-fn syncer_with(client: Client, log: &Arc<FakeConsensus>) -> K8sSyncer {
+pub(super) fn syncer_with(client: Client, log: &Arc<FakeConsensus>) -> K8sSyncer {
     let metrics = K8sSyncMetrics::default();
     K8sSyncer::new(client, log.clone(), Arc::new(NoClients), "c1", metrics)
 }
 
-/// Runs one commit round. It must return whatever the outcome, because the watches are read
-/// next.
+/// Commits batches until none is left or one fails. Each attempt must return whatever the outcome,
+/// because the watches are read next.
 async fn commit_pending(session: &mut SyncSession<'_>, log: &FakeConsensus) {
     let mut states = log.state();
-    let result = tokio::time::timeout(Duration::from_secs(10), session.commit_pending(&mut states));
+    let committing = async { while session.commit_batch(&mut states).await {} };
+    let result = tokio::time::timeout(Duration::from_secs(10), committing);
     result.await.unwrap();
 }
 
@@ -112,11 +114,9 @@ async fn slow_list_does_not_block_writes() {
             let _context = runtime.enter();
             let mut session = SyncSession::new(&syncer, 1, "mesh.local".to_owned());
             session.localities = Arc::clone(&localities);
-            let lists = [
-                WatchEvent::List(WatchedKind::Slices, Vec::new()),
-                WatchEvent::PodList(PodList::default()),
-            ];
-            let source = stream::iter([Vec::from(lists)]).chain(stream::pending());
+            let mut lists = vec![WatchEvent::List(WatchedKind::Slices, Vec::new())];
+            lists.extend(pods::pod_list(1, [pod("web-1", source("p1", 1))]));
+            let source = stream::iter([lists]).chain(stream::pending());
             let mut watches = WatchSet::default();
             watches.insert(WatchedKind::Pods, source.boxed());
             let mut states = log.state();
@@ -223,56 +223,6 @@ async fn routes_of_a_removed_kind_are_deleted_after_confirmation() {
 }
 
 #[tokio::test]
-async fn listed_pods_get_the_current_locality_of_their_node() {
-    let log = FakeConsensus::new();
-    let syncer = new_syncer(&log);
-    let mut session = SyncSession::new(&syncer, 1, "mesh.local".to_owned());
-    session
-        .pending
-        .upsert(ObservedItem::Namespace("shop".to_owned()));
-    let here = Name::new("shop", "web-1");
-    // At the end of the list, the node is known, has moved, or is not known yet.
-    for (node, expected) in [
-        (Some("eu/a"), "eu/a"),
-        (Some("eu/b"), "eu/b"),
-        (None, "eu/b"),
-    ] {
-        let node = node.map(|at| ("n1".to_owned(), at.to_owned()));
-        *session.localities.lock() = node.into_iter().collect();
-        let read = Instance {
-            node: "n1".to_owned(),
-            locality: String::new(),
-            ..pod("web-1", source("p1", 1))
-        };
-        let mut list = PodList::default();
-        list.push(&read);
-        session.handle_events(vec![WatchEvent::PodList(list)], &log.current());
-        commit_pending(&mut session, &log).await;
-        let now = log.current();
-        let locality = &now.mesh().instances().get(&here).unwrap().instance.locality;
-        assert_eq!(locality, expected);
-    }
-    // A node's change reaches committed and pending pods, and does not revive a deleted one.
-    let node = "n1".to_owned();
-    let added = Box::new(Instance {
-        node,
-        ..pod("web-2", source("p2", 1))
-    });
-    for (event, locality, count) in [
-        (WatchEvent::Upserted(ObservedItem::Pod(added)), "eu/c", 2),
-        (WatchEvent::Deleted(ItemKey::Pod(here)), "eu/d", 1),
-    ] {
-        let moved = WatchEvent::NodeLocality("n1".to_owned(), locality.to_owned());
-        session.handle_events(vec![event, moved], &log.current());
-        commit_pending(&mut session, &log).await;
-        let now = log.current();
-        let pods = now.mesh().instances().values();
-        let localities = Vec::from_iter(pods.map(|it| it.instance.locality.as_str()));
-        assert_eq!(localities, vec![locality; count]);
-    }
-}
-
-#[tokio::test]
 async fn lower_versions_take_effect_after_an_etcd_restore() {
     let log = FakeConsensus::new();
     log.write(Command::Observe(Observe {
@@ -338,9 +288,11 @@ async fn the_last_accepted_version_of_a_route_follows_its_grant() {
         ..Observe::default()
     }));
     let list_of = |kind, object| {
-        let mut list = CompactList::default();
-        list.push(serde_json::from_value(object).unwrap());
-        WatchEvent::ResourceList(kind, list)
+        [
+            WatchEvent::ResourceListStarted(kind),
+            WatchEvent::ResourceListed(kind, serde_json::from_value(object).unwrap()),
+            WatchEvent::ResourceListEnded(kind),
+        ]
     };
     let route = |pattern: &str, version: &str| {
         let matches = json!([{"path": {"type": "RegularExpression", "value": pattern}}]);
@@ -376,7 +328,8 @@ async fn the_last_accepted_version_of_a_route_follows_its_grant() {
     );
     for (term, steps) in (1..).zip(terms) {
         let mut session = SyncSession::new(&syncer, term, "mesh.local".to_owned());
-        for (events, is_permitted) in steps {
+        for (lists, is_permitted) in steps {
+            let events = lists.into_iter().flatten().collect();
             session.handle_events(events, &log.current());
             session.follow_grants(&log.current());
             commit_pending(&mut session, &log).await;

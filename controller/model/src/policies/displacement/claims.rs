@@ -38,7 +38,9 @@ impl Mesh {
     pub fn rivals_of(&self, policy: &ObjectKey) -> Vec<&ObjectKey> {
         let mut found = match (self.target_of(policy), self.server_policy(policy)) {
             (Some(target), _) => self.policies_targeting(&target),
-            (None, Some(it)) => self.policies_matching(&it.name.namespace, it.match_labels()),
+            (None, Some(it)) => {
+                self.specific_policies_matching(&it.name.namespace, it.match_labels())
+            }
             (None, None) => Vec::new(),
         };
         found.retain(|other| other.kind == policy.kind);

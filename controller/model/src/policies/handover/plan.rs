@@ -5,7 +5,7 @@
 //! policy to both selectors. If one pod loses the label instead, no selector describes that pod any
 //! more, so the plan assigns the policy to it by name.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Assignment, Handover, Stage, WorkloadPort};
 use crate::command::{PutObject, StageObjects};
@@ -170,6 +170,11 @@ fn plan_namespaces([before, after]: [&Mesh; 2]) -> Vec<Handover> {
     let names = objects.map(|key| &key.name).chain(&affected.workloads);
     let namespaces = BTreeSet::from_iter(names.map(|name| name.namespace.as_str()));
 
+    let mut policies = BTreeMap::<&str, Vec<&ObjectKey>>::new();
+    for key in &affected.policies {
+        policies.entry(&key.name.namespace).or_default().push(key);
+    }
+
     let mut handovers = Vec::new();
     for namespace in namespaces {
         let mut planner = Planner {
@@ -179,11 +184,7 @@ fn plan_namespaces([before, after]: [&Mesh; 2]) -> Vec<Handover> {
             withheld: BTreeSet::new(),
             services: BTreeSet::new(),
         };
-        for policy in affected
-            .policies
-            .iter()
-            .filter(|key| key.name.namespace == namespace)
-        {
+        for policy in policies.remove(namespace).unwrap_or_default() {
             planner.compare_services(policy);
         }
         let servers = affected.servers.range(Name::new(namespace, "")..);
@@ -359,6 +360,7 @@ struct Server<'a> {
     has_sidecar: bool,
     /// The ports to which Services lead.
     ports: BTreeSet<u16>,
+    /// Without the blanket policies, which no traffic can leave or reach.
     policies: WorkloadPolicies<'a>,
 }
 
@@ -372,7 +374,7 @@ impl<'a> Server<'a> {
                 .into_iter()
                 .map(|(_, target)| target)
                 .collect(),
-            policies: mesh.policies_of(name),
+            policies: mesh.specific_policies_of(name),
         })
     }
 }

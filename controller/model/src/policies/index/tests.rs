@@ -132,3 +132,30 @@ fn removing_all_objects_empties_the_indexes() {
         assert_eq!(indexes, Default::default());
     });
 }
+
+#[test]
+fn a_service_is_guarded_by_the_policies_of_its_supersets() {
+    let mut shared = 0;
+    for_random_changes(|_, mesh| {
+        for (name, entry) in mesh.services() {
+            let guarding = mesh.specific_policies_guarding(name);
+            for policy in mesh.server_policies(&name.namespace) {
+                let Some(target) = policy.service_target() else {
+                    continue;
+                };
+                let target = target_key(policy.name, target).name;
+                let is_superset = mesh
+                    .service(&target)
+                    .is_some_and(|spec| selects(&spec.selector, &entry.object.spec.selector));
+                assert_eq!(
+                    guarding.contains(&policy.key()),
+                    is_superset || target == *name,
+                    "{name}, {}",
+                    policy.key()
+                );
+                shared += usize::from(is_superset && target != *name);
+            }
+        }
+    });
+    assert!(shared > 0);
+}

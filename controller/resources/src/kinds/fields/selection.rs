@@ -41,6 +41,18 @@ impl LabelSelector {
         self.evaluate(labels, Some(true))
     }
 
+    /// Returns sets of labels, one of which every matching workload has, for a lookup in an index.
+    /// Returns `None` if the selector requires no particular value.
+    pub fn required_labels(&self) -> Option<Vec<BTreeMap<String, String>>> {
+        if !self.match_labels.is_empty() {
+            return Some(vec![self.match_labels.clone()]);
+        }
+        let mut requirements = self.match_expressions.iter();
+        let listing = requirements.find(|requirement| requirement.operator == "In")?;
+        let label = |value: &String| BTreeMap::from([(listing.key.clone(), value.clone())]);
+        Some(listing.values.iter().map(label).collect())
+    }
+
     /// `if_absent` overrides the result of each condition on a key that `labels` lacks.
     fn evaluate(&self, labels: &BTreeMap<String, String>, if_absent: Option<bool>) -> bool {
         let has_label = |(key, value): (&String, &String)| {

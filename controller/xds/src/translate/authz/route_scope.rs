@@ -62,7 +62,7 @@ pub(super) fn unenforceable_policies(
     workload: &Name,
 ) -> Vec<(u16, v1::AuthorizationRule)> {
     let mut rules = Vec::new();
-    let policies = mesh.policies_selecting(workload);
+    let policies = mesh.specific_policies_selecting(workload);
     let authorization = specs(mesh.authorization_policies(), policies.iter().copied())
         .filter(|(_, spec)| !spec.audit)
         .filter_map(|(name, spec)| Some((name, spec.target_ref.as_ref()?)));

@@ -61,10 +61,10 @@ pub(crate) fn envoy(name: &str) -> Instance {
     registered.addresses = vec!["10.0.0.4".to_owned()];
     registered.identity = "spiffe://test.mesh/ns/shop/sa/envoy".to_owned();
     registered.mesh = 2;
-    registered.envoy = Some(EnvoyListeners {
+    registered.envoy = Some(Box::new(EnvoyListeners {
         mesh: vec!["0.0.0.0:4743".to_owned(), "[::]:4743".to_owned()],
         outbound: vec!["127.0.0.1:4740".to_owned()],
-    });
+    }));
     registered
 }
 

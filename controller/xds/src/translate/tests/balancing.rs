@@ -9,7 +9,7 @@ use crate::translate::finalization::{balancer_changes, locality_changes};
 use controller_model::peering::UpdateLink;
 use controller_model::testing::instance;
 use controller_model::testing::peering::{export, peering, remote, update_link};
-use controller_model::{EnvoyListeners, Health, MeshMode};
+use controller_model::{Health, MeshMode};
 
 const ZONE: &str = "trafficDistribution: PreferSameZone,";
 const SPREAD: &[&str] = &["eu/a", "eu/b", "us/a"];
@@ -50,7 +50,7 @@ fn put_policy(log: &mut TestLog, fields: &str) {
 fn add_client(log: &mut TestLog, mode: MeshMode, location: &str) {
     let client = Instance {
         mesh: mode as i32,
-        envoy: (mode == MeshMode::Envoy).then(EnvoyListeners::default),
+        envoy: (mode == MeshMode::Envoy).then(Box::default),
         ..instance("client", 1)
     };
     let command = if location == POD {

@@ -47,7 +47,7 @@ fn client(dialect: Dialect, locality: &str) -> Instance {
         name: Name::new("shop", dialect.name()),
         addresses: vec![format!("10.0.0.{}", dialect as u8 + 1)],
         mesh: dialect.mode() as i32,
-        envoy: (dialect == Dialect::Envoy).then(listeners),
+        envoy: (dialect == Dialect::Envoy).then(|| Box::new(listeners())),
         locality: locality.to_owned(),
         identity: "spiffe://test.mesh/ns/shop/sa/web".to_owned(),
         ..instance(dialect.name(), 1)

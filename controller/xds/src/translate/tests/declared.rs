@@ -24,10 +24,10 @@ fn pods_behind(declared: &[&str]) -> TestLog {
     };
     let envoy = Instance {
         mesh: MeshMode::Envoy as i32,
-        envoy: Some(EnvoyListeners {
+        envoy: Some(Box::new(EnvoyListeners {
             mesh: vec!["0.0.0.0:4743".to_owned()],
             outbound: vec!["127.0.0.1:4740".to_owned()],
-        }),
+        })),
         ports: vec![port],
         ..pod("envoy", source("p2", 1))
     };

@@ -12,10 +12,10 @@ fn with_server() -> CachedMesh {
     let mut mesh = CachedMesh::new();
     mesh.put_pods([Instance {
         mesh: MeshMode::Envoy as i32,
-        envoy: Some(EnvoyListeners {
+        envoy: Some(Box::new(EnvoyListeners {
             mesh: vec!["0.0.0.0:4743".to_owned()],
             outbound: Vec::new(),
-        }),
+        })),
         ports: vec![InstancePort {
             port: 8080,
             ..InstancePort::default()

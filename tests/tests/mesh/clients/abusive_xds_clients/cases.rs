@@ -335,7 +335,7 @@ async fn nacks(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
     );
     let mut admin = fixture.cluster.any_admin().await?;
     let proxies = admin
-        .proxies(api::ProxiesRequest {})
+        .proxies(api::ProxiesRequest::default())
         .await?
         .into_inner()
         .proxies;

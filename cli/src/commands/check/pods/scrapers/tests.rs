@@ -25,7 +25,8 @@ fn check(annotations: Value, sources: ScrapeSources, expected: &[u32]) {
     let ports = json!([{"containerPort": 8080}, {"name": "metrics", "containerPort": 9090}]);
     let pod =
         json!({"metadata": metadata(annotations), "spec": {"containers": [{"ports": ports}]}});
-    let found = Vec::from_iter(scraped_ports(&typed(&pod), &sources));
+    let services = sources.service_selectors();
+    let found = Vec::from_iter(scraped_ports(&typed(&pod), &sources, &services));
     assert_eq!(found, expected);
 }
 

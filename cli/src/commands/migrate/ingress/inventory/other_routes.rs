@@ -1,5 +1,8 @@
 //! The objects that are not translated, but that may serve the `auth-url` of an Ingress.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
 use cli_core::kubernetes::Kubernetes;
 use cli_core::printer::eprint;
 use cli_core::util::json::ValueExt;
@@ -22,9 +25,14 @@ const KINDS: [(&str, &str, &str); 7] = [
     ("JWTPolicy", MAILLE, "jwtpolicies"),
 ];
 
-/// Manifests, each with a kind and a namespace.
 #[derive(Debug, Default)]
-pub(super) struct OtherObjects(Vec<Value>);
+pub(super) struct OtherObjects {
+    /// The HTTPRoutes and Ingresses, each with a kind and a namespace. The empty host has those
+    /// without one.
+    by_host: BTreeMap<String, Vec<Rc<Value>>>,
+    /// The kind, namespace and name of each object whose requests a policy restricts or rewrites.
+    with_policies: BTreeSet<[String; 3]>,
+}
 
 /// Returns whether one of these Ingresses and classes has an `auth-url`.
 pub(super) fn are_needed<'a>(mut objects: impl Iterator<Item = &'a Value>) -> bool {
@@ -34,8 +42,7 @@ pub(super) fn are_needed<'a>(mut objects: impl Iterator<Item = &'a Value>) -> bo
 impl OtherObjects {
     /// Reads all namespaces. `translated` is the one whose Ingresses are translated, or `None` if
     /// those of all are.
-    pub(super) async fn list(cluster: &Kubernetes, translated: Option<&str>) -> Self {
-        let mut others = Self::default();
+    pub(super) async fn list(&mut self, cluster: &Kubernetes, translated: Option<&str>) {
         for (kind, version, plural) in KINDS {
             let is_other = |it: &Value| {
                 kind != "Ingress" || translated.is_some_and(|own| name_of(it).0 != own)
@@ -43,7 +50,7 @@ impl OtherObjects {
             match cluster.list(&format!("/apis/{version}/{plural}")).await {
                 Ok(objects) => {
                     for object in objects.into_iter().filter(is_other) {
-                        others.add(kind, object, "");
+                        self.add(kind, object, "");
                     }
                 }
                 Err(failure) => eprint(&format!(
@@ -51,57 +58,58 @@ impl OtherObjects {
                 )),
             }
         }
-        others
     }
 
     /// Adds an object, unless its kind is irrelevant. `namespace` is the default.
     pub(super) fn add(&mut self, kind: &str, mut object: Value, namespace: &str) {
-        if KINDS.iter().any(|(it, ..)| *it == kind) && object["metadata"].is_object() {
-            object["kind"] = json!(kind);
-            if name_of(&object).0.is_empty() {
-                object["metadata"]["namespace"] = json!(namespace);
+        if KINDS.iter().all(|(it, ..)| *it != kind) || !object["metadata"].is_object() {
+            return;
+        }
+        object["kind"] = json!(kind);
+        if name_of(&object).0.is_empty() {
+            object["metadata"]["namespace"] = json!(namespace);
+        }
+        let object = Rc::new(object);
+        let spec = &object["spec"];
+        let hosts: BTreeSet<&str> = match kind {
+            "Ingress" => spec["rules"].items().map(|it| it["host"].text()).collect(),
+            "HTTPRoute" if spec["hostnames"][0].is_null() => [""].into(),
+            "HTTPRoute" => spec["hostnames"].items().map(Value::text).collect(),
+            "HTTPPolicy" if spec["rewrite"].is_null() => return,
+            _ => {
+                let target = &spec["targetRef"];
+                let key = [
+                    target["kind"].text(),
+                    name_of(&object).0,
+                    target["name"].text(),
+                ];
+                self.with_policies.insert(key.map(str::to_owned));
+                return;
             }
-            self.0.push(object);
+        };
+        for host in hosts {
+            let routes = self.by_host.entry(host.to_owned()).or_default();
+            routes.push(Rc::clone(&object));
         }
     }
 
-    /// Returns the routes and the `ingresses` with a hostname. Without `gateway`, the routes of any
+    /// Returns the routes and Ingresses with a hostname. Without `gateway`, the routes of any
     /// Gateway count.
-    pub(super) fn routes<'a>(
-        &'a self,
-        ingresses: impl Iterator<Item = &'a Value>,
-        gateway: Option<(&str, &str)>,
-        hostname: &str,
-    ) -> Vec<OtherRoute> {
-        let ingresses = ingresses.map(|it| ("Ingress", it));
-        let objects = self
-            .0
-            .iter()
-            .map(|it| (it["kind"].text(), it))
-            .chain(ingresses);
-        let routes = objects.filter(|(kind, object)| match *kind {
-            "Ingress" => object["spec"]["rules"]
-                .items()
-                .any(|it| it["host"].text() == hostname),
-            "HTTPRoute" => has_hostname(object, hostname) && may_attach(object, gateway),
-            _ => false,
-        });
-        let describe = |(kind, route): (&str, &Value)| {
-            let mut manifest = route.clone();
-            manifest["kind"] = json!(kind);
-            let has_policies = self.0.iter().any(|policy| affects(policy, &manifest));
-            OtherRoute {
-                manifest,
-                has_policies,
+    pub(super) fn routes(&self, gateway: Option<(&str, &str)>, hostname: &str) -> Vec<OtherRoute> {
+        let mut routes = Vec::new();
+        for route in self.by_host.get(hostname).into_iter().flatten() {
+            let kind = route["kind"].text();
+            if kind == "Ingress" || may_attach(route, gateway) {
+                let (namespace, name) = name_of(route);
+                let key = [kind, namespace, name].map(str::to_owned);
+                routes.push(OtherRoute {
+                    manifest: Value::clone(route),
+                    has_policies: self.with_policies.contains(&key),
+                });
             }
-        };
-        routes.map(describe).collect()
+        }
+        routes
     }
-}
-
-fn has_hostname(route: &Value, hostname: &str) -> bool {
-    let names = &route["spec"]["hostnames"];
-    names.items().any(|it| it == hostname) || (hostname.is_empty() && names[0].is_null())
 }
 
 fn may_attach(route: &Value, gateway: Option<(&str, &str)>) -> bool {
@@ -112,12 +120,4 @@ fn may_attach(route: &Value, gateway: Option<(&str, &str)>) -> bool {
             kind => kind == "ListenerSet",
         }
     })
-}
-
-/// Returns whether an object is a policy that restricts or rewrites the requests of a route.
-fn affects(policy: &Value, route: &Value) -> bool {
-    let (spec, target) = (&policy["spec"], &policy["spec"]["targetRef"]);
-    target["kind"] == route["kind"]
-        && (name_of(policy).0, target["name"].text()) == name_of(route)
-        && (policy["kind"] != "HTTPPolicy" || !spec["rewrite"].is_null())
 }
