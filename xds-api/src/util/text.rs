@@ -63,7 +63,8 @@ pub fn read(path: &Path) -> io::Result<String> {
 /// # Errors
 /// `FileTooLarge`, `InvalidData` with a [`TextError`], or the error of the source.
 pub fn read_from(source: impl Read) -> io::Result<String> {
-    let mut bytes = zeroize::Zeroizing::new(Vec::new());
+    // The buffer doubles. From this size, it ends just above the limit, and not at twice the limit.
+    let mut bytes = zeroize::Zeroizing::new(Vec::with_capacity(MAX_INPUT_BYTES / 4096 + 1));
     let limit = MAX_INPUT_BYTES as u64 + 1;
     source.take(limit).read_to_end(&mut bytes)?;
     if bytes.len() > MAX_INPUT_BYTES {
