@@ -101,7 +101,7 @@ lint-scripts: setup-system
 	test -z "$$(gofmt -l tests/peers)"
 	tests/peers/fetch django
 	target/peers/django-venv/bin/ruff check --no-cache tests/peers/django tests/peers/socket-balancer tests/peers/spiffe-python
-	target/peers/django-venv/bin/ruff check --no-cache --extend-select ANN --target-version py311 \
+	target/peers/django-venv/bin/ruff check --no-cache --extend-select ANN --target-version py315 \
 		tests/peers/http-stacks
 ifdef MAILLE_TEST_FULL
 	tests/peers/fetch http-stacks

@@ -195,9 +195,9 @@ pub fn peer(name: &str, file: &str) -> PathBuf {
 /// Builds the binaries in the profile of the running test, and returns their directory.
 fn build() -> PathBuf {
     let exe = std::env::current_exe().expect("a running program has a path");
-    // target/<triple>/<profile>/deps/<test>, or `examples` in place of `deps`.
-    let directory = exe.ancestors().nth(2);
-    let directory = directory.expect("cargo puts tests two levels below the profile's directory");
+    let is_profile = |path: &&Path| path.ends_with("debug") || path.ends_with("release");
+    let directory = exe.ancestors().skip(1).find(is_profile);
+    let directory = directory.expect("cargo puts tests below the profile's directory");
     // The same selection as in the Makefile, so that features unify alike and nothing is rebuilt.
     let selection = if directory.ends_with("release") {
         ["--bins", "--release"]

@@ -167,7 +167,8 @@ pub(crate) fn anonymous() -> anyhow::Result<Arc<ClientConfig>> {
 type ClientCert = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 fn config(client_cert: Option<ClientCert>, alpn: &[u8]) -> anyhow::Result<Arc<ClientConfig>> {
-    let builder = ClientConfig::builder_with_protocol_versions(&[&rustls::version::TLS13])
+    let builder = ClientConfig::builder_with_provider(crate::tls_config::provider())
+        .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(NoServerVerification));
     let mut config = match client_cert {

@@ -32,6 +32,8 @@ pub mod cluster;
 
 pub mod identity;
 
+pub mod tls_config;
+
 pub mod fleet;
 
 pub mod reporters;

@@ -277,7 +277,7 @@ pub fn request(line: &str) -> anyhow::Result<Request<Full<Bytes>>> {
         if name == "host" {
             host = value;
         } else {
-            request = request.header(name, value);
+            request = request.header(name, value.as_bytes());
         }
     }
     Ok(request.header("host", host).body(Full::default())?)

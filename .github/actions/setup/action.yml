@@ -1,5 +1,5 @@
 name: Set up the tests
-description: Installs Go, micromamba and Rust, and restores the compiled dependencies.
+description: Installs the toolchains and micromamba, and restores the compiled dependencies.
 
 runs:
   using: composite
@@ -12,6 +12,16 @@ runs:
         go-version-file: tests/peers/kubernetes/go.mod
         cache: ${{ github.job == 'test' }}
         cache-dependency-path: tests/peers/*/go.sum
+    - uses: actions/setup-python@v6
+      with:
+        python-version-file: .python-version
+    - uses: actions/setup-node@v6
+      with:
+        node-version-file: tests/browser/package.json
+    - uses: actions/setup-java@v5
+      with:
+        distribution: temurin
+        java-version: 25
     - uses: mamba-org/setup-micromamba@v2
       with:
         init-shell: none

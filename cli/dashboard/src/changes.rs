@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use cli_core::printer::one_line;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use maud::{Markup, html};
+use maud::{Html, html};
 use xds_api::maille::v1::MeshEvent;
 
 use super::calls::Call;
@@ -90,7 +90,7 @@ fn short_author(author: &str) -> &str {
 }
 
 /// Renders a change with its time.
-pub(super) fn render(event: &MeshEvent) -> Markup {
+pub(super) fn render(event: &MeshEvent) -> Html {
     html! {
         time .muted { (clock(event.time_millis / 1_000, "%H:%M:%S")) } " "
         span title=(one_line(&event.author)) { (describe(event)) }

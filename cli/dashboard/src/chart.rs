@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cli_core::traffic::{format_bytes, format_duration, format_rate};
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use xds_api::maille::v1::{MeshEvent, TrafficPoint, TrafficRequest};
 use xds_api::traffic::WINDOW_SECONDS;
 
@@ -45,7 +45,7 @@ pub(super) fn timeline_request(window_seconds: u32) -> TrafficRequest {
 }
 
 /// Renders the charts that apply to the traffic of a timeline.
-pub(super) fn charts(timeline: Timeline<'_>, direction: &str) -> Markup {
+pub(super) fn charts(timeline: Timeline<'_>, direction: &str) -> Html {
     fn latency(point: &TrafficPoint, quantile: f64) -> Option<f64> {
         Some(point.latency.as_ref()?.quantile(quantile)?.as_secs_f64())
     }
@@ -80,7 +80,7 @@ fn chart(
     }: Timeline<'_>,
     lines: &[Line],
     format: fn(f64) -> String,
-) -> Markup {
+) -> Html {
     let values = timeline
         .iter()
         .flat_map(|point| lines.iter().filter_map(|line| line.2(point)));
@@ -142,7 +142,7 @@ impl Plot {
         (BOTTOM - (BOTTOM - TOP) * value / self.top).round()
     }
 
-    fn axes(&self, format: fn(f64) -> String) -> Markup {
+    fn axes(&self, format: fn(f64) -> String) -> Html {
         let minutes = LABEL_MINUTES
             .into_iter()
             .find(|minutes| self.span <= minutes * 360);
@@ -179,7 +179,7 @@ impl Plot {
     }
 
     /// Marks the changes. Those that would touch share a marker.
-    fn markers(&self, changes: &[&MeshEvent]) -> Markup {
+    fn markers(&self, changes: &[&MeshEvent]) -> Html {
         let x = |event: &MeshEvent| self.x(event.time_millis / 1_000).min(RIGHT);
         let visible: Vec<_> = changes.iter().filter(|it| x(it) >= LEFT).collect();
         let column = |event: &MeshEvent| (x(event) / 10.0).floor();
@@ -194,7 +194,7 @@ impl Plot {
         }
     }
 
-    fn tooltip(&self, point: &TrafficPoint, lines: &[Line], format: fn(f64) -> String) -> Markup {
+    fn tooltip(&self, point: &TrafficPoint, lines: &[Line], format: fn(f64) -> String) -> Html {
         let width = (RIGHT - LEFT) * self.step as f64 / self.span as f64;
         html! {
             rect .hover x=(self.x(point.time) - width / 2.0) y=(TOP) width=(width) height=(BOTTOM - TOP) {

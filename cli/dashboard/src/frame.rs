@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use cli_core::failure::{Exit, Failure};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use xds_api::maille::v1::WorkloadsResponse;
 
 use super::location::{Location, Page, WINDOWS};
@@ -13,17 +13,17 @@ use super::widgets::empty_state;
 pub(super) struct Content {
     pub(super) title: String,
     /// The heading and the controls, which stay as they are.
-    pub(super) toolbar: Markup,
+    pub(super) toolbar: Html,
     /// What the data lacks.
     pub(super) notes: Vec<String>,
     /// The data, which the script replaces at each refresh.
-    pub(super) live: Markup,
+    pub(super) live: Html,
     /// What follows the data, and is not refreshed.
-    pub(super) after: Markup,
+    pub(super) after: Html,
 }
 
 impl Content {
-    pub(super) fn new(title: &str, toolbar: Markup, live: Markup) -> Self {
+    pub(super) fn new(title: &str, toolbar: Html, live: Html) -> Self {
         Self {
             title: title.to_owned(),
             toolbar,
@@ -34,7 +34,7 @@ impl Content {
     }
 }
 
-pub(super) fn page(location: &Location, content: Content) -> Markup {
+pub(super) fn page(location: &Location, content: Content) -> Html {
     let tabs = [
         (Page::Graph, "Graph"),
         (Page::List, "Services"),
@@ -102,7 +102,7 @@ pub(super) fn error(location: &Location, failure: &Failure) -> Content {
 }
 
 /// Renders the choice of the time window.
-pub(super) fn windows(location: &Location) -> Markup {
+pub(super) fn windows(location: &Location) -> Html {
     html! {
         nav .segments.windows aria-label="Time window" {
             @for (seconds, label) in WINDOWS {
@@ -119,7 +119,7 @@ pub(super) fn choice(
     title: &str,
     name: &str,
     values: &[(&str, &str)],
-) -> Markup {
+) -> Html {
     html! {
         nav .segments aria-label=(title) {
             @for &(value, label) in values {
@@ -131,7 +131,7 @@ pub(super) fn choice(
 }
 
 /// Renders the choice among the namespaces that the user may view.
-pub(super) fn namespaces(location: &Location, inventory: &WorkloadsResponse) -> Markup {
+pub(super) fn namespaces(location: &Location, inventory: &WorkloadsResponse) -> Html {
     let parties = inventory
         .workloads
         .iter()

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cli_core::traffic::Figures;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The share of failures from which traffic is degraded, and from which it is failing.
 const DEGRADED_FROM: f64 = 0.005;
@@ -101,11 +101,11 @@ impl Health {
     }
 
     /// Renders the mark in a circle.
-    pub(super) fn dot(self) -> Markup {
+    pub(super) fn dot(self) -> Html {
         html! { span .dot.(self.name()) role="img" aria-label=(self.name()) title=(self.name()) { (self.mark()) } }
     }
 
-    pub(super) fn badge(self, text: &str) -> Markup {
+    pub(super) fn badge(self, text: &str) -> Html {
         html! { span .badge.(self.name()) { (text) } }
     }
 }

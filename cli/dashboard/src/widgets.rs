@@ -2,7 +2,7 @@
 
 use cli_core::printer::one_line;
 use cli_core::traffic::{Figures, PartyView, Security};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::health::Health;
 use super::location::Location;
@@ -11,12 +11,12 @@ use super::location::Location;
 pub(super) const MAX_ROWS: usize = 200;
 
 /// Renders text from a request, in which control characters become visible.
-pub(super) fn untrusted(text: &str) -> Markup {
+pub(super) fn untrusted(text: &str) -> Html {
     html! { code { (one_line(text)) } }
 }
 
 /// Renders a party's name, linked to its page. The namespace is omitted if it is the page's.
-pub(super) fn party(location: &Location, party: &PartyView) -> Markup {
+pub(super) fn party(location: &Location, party: &PartyView) -> Html {
     let has_namespace =
         !party.name.is_empty() && !["", location.namespace()].contains(&&*party.namespace);
     let name = html! {
@@ -32,7 +32,7 @@ pub(super) fn party(location: &Location, party: &PartyView) -> Markup {
     }
 }
 
-pub(super) fn security(security: Security) -> Markup {
+pub(super) fn security(security: Security) -> Html {
     match security {
         Security::Mtls => Health::Healthy.badge("mTLS"),
         Security::Plaintext => Health::Degraded.badge("plaintext"),
@@ -58,7 +58,7 @@ const MAX_ERRORS: usize = 3;
 
 /// Renders the most frequent errors. Each links to a tap on `page`, of one operation if it is
 /// named.
-pub(super) fn errors(it: &Figures, page: Option<&Location>, operation: &str) -> Markup {
+pub(super) fn errors(it: &Figures, page: Option<&Location>, operation: &str) -> Html {
     let errors = it.ranked_errors();
     html! {
         @for &(error, count) in errors.iter().take(MAX_ERRORS) {
@@ -76,7 +76,7 @@ pub(super) fn errors(it: &Figures, page: Option<&Location>, operation: &str) -> 
 }
 
 /// Renders the cells of some traffic, whose errors link to a tap on `page`.
-pub(super) fn figure_cells(it: &Figures, page: Option<&Location>) -> Markup {
+pub(super) fn figure_cells(it: &Figures, page: Option<&Location>) -> Html {
     let open = it.connections(it.stats.connections_open);
     html! {
         td .errors { (errors(it, page, "")) }
@@ -91,9 +91,9 @@ pub(super) fn figure_cells(it: &Figures, page: Option<&Location>) -> Markup {
 pub(super) fn table<'a>(
     title: &str,
     headings: impl IntoIterator<Item = &'a str>,
-    rows: impl ExactSizeIterator<Item = Markup>,
+    rows: impl ExactSizeIterator<Item = Html>,
     empty: &str,
-) -> Markup {
+) -> Html {
     let count = rows.len();
     html! {
         section .card aria-label=(title) {
@@ -128,12 +128,12 @@ pub(super) fn duration(seconds: i64) -> String {
 }
 
 /// Renders one headline figure.
-pub(super) fn tile(label: &str, value: &str, health: Health) -> Markup {
+pub(super) fn tile(label: &str, value: &str, health: Health) -> Html {
     html! { div .tile.(health.name()) { span .label { (label) } span .value { (value) } } }
 }
 
 /// Renders the headline figures of some traffic.
-pub(super) fn tiles(it: &Figures) -> Markup {
+pub(super) fn tiles(it: &Figures) -> Html {
     let denied = if it.stats.total_denied() > 0 {
         Health::Denied
     } else {
@@ -152,7 +152,7 @@ pub(super) fn tiles(it: &Figures) -> Markup {
 }
 
 /// Renders the message of a page that has nothing to show.
-pub(super) fn empty_state(title: &str, explanation: &Markup) -> Markup {
+pub(super) fn empty_state(title: &str, explanation: &Html) -> Html {
     html! { section .card.empty { h2 { (title) } p { (explanation) } } }
 }
 

@@ -253,7 +253,7 @@ fn http_action(handler: &Value, port: u16) -> Option<Value> {
     let header = |header: &Value| {
         let (name, value) = (header["name"].as_str()?, header["value"].as_str()?);
         name.parse::<HeaderName>().ok()?;
-        value.parse::<HeaderValue>().ok()?;
+        HeaderValue::from_bytes(value.as_bytes()).ok()?;
         Some((name.to_owned(), value.to_owned()))
     };
     let headers: Option<BTreeMap<String, String>> = entries.iter().map(header).collect();

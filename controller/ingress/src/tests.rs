@@ -45,7 +45,7 @@ impl Environment for Cluster {
             Some(host) => {
                 Some(json!({"type": "ExternalName", "externalName": host, "ports": ports}))
             }
-            None => Some(json!({"ports": ports})).filter(|_| name == "targeted"),
+            None => (name == "targeted").then(|| json!({"ports": ports})),
         }
     }
 

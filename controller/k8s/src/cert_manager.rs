@@ -226,7 +226,7 @@ mod tests {
         params
             .distinguished_name
             .push(rcgen::DnType::OrganizationName, subject);
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let der = STANDARD.encode(params.serialize_request(&key).unwrap().der());
         let label = "CERTIFICATE REQUEST";
         SigningRequest {

@@ -41,7 +41,13 @@ impl HeapMeter {
     }
 }
 
+#[allow(
+    unsafe_code,
+    reason = "jemalloc exposes these counters only as pointers"
+)]
 fn thread_bytes() -> u64 {
-    let allocated = thread::allocatedp::read().unwrap().get();
-    allocated.wrapping_sub(thread::deallocatedp::read().unwrap().get())
+    let allocated = thread::allocatedp::read().unwrap();
+    let freed = thread::deallocatedp::read().unwrap();
+    // SAFETY: They are this thread's counters, and no thread-local destructor calls this.
+    unsafe { allocated.get().wrapping_sub(freed.get()) }
 }

@@ -227,7 +227,7 @@ fn write_rows(store: &Store, report: &Reporter) {
     };
     let written = store.tables.scan(Table::Issuance, &[], usize::MAX);
     let first = written.map_or(0, |rows| rows.len() as u64);
-    for number in first.. {
+    for number in first..=u64::MAX {
         let hint = Row {
             table: Table::Hints,
             key: b"committed".as_slice().into(),

@@ -60,9 +60,9 @@ pub(super) fn wrap_in_list(plugin: &str) -> Option<String> {
 fn plugin_spans(list: &str) -> Option<Vec<Range<usize>>> {
     serde_json::from_str::<IgnoredAny>(list).ok()?;
     let fields = item_spans(list, list.find('{')?);
-    let mut fields = fields.chunks_exact(2);
-    let found = fields.find(|field| &list[field[0].clone()] == r#""plugins""#)?;
-    Some(item_spans(list, found[1].start))
+    let mut fields = fields.as_chunks().0.iter();
+    let [_, value] = fields.find(|[key, _]| &list[key.clone()] == r#""plugins""#)?;
+    Some(item_spans(list, value.start))
 }
 
 /// Returns the byte ranges of the items of the array or object at `offset`. Keys count as items.

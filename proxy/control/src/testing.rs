@@ -41,7 +41,7 @@ pub struct TestCa {
 
 impl TestCa {
     pub fn new() -> Self {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let root = params.self_signed(&key).unwrap().der().clone();
@@ -71,7 +71,7 @@ impl TestCa {
 
     /// Issues a leaf certificate with a new key.
     pub fn issue(&self, id: &str) -> (CertificateDer<'static>, PrivateKeyDer<'static>) {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let params = Self::leaf(CertificateParams::default(), id, Duration::from_secs(3600));
         let leaf = params.signed_by(&key, &self.issuer).unwrap();
         (

@@ -51,11 +51,9 @@ pub(super) fn parse_sockets(table: &str) -> impl Iterator<Item = TcpSocket> {
 fn parse_endpoint(text: &str) -> Option<SocketAddr> {
     let (address, port) = text.split_once(':')?;
     let words = hex::decode(address).ok()?;
-    let words = words
-        .chunks_exact(4)
-        .filter_map(|word| word.try_into().ok());
+    let words = words.as_chunks().0.iter();
     let bytes: Vec<u8> = words
-        .flat_map(|word| u32::from_be_bytes(word).to_ne_bytes())
+        .flat_map(|word| u32::from_be_bytes(*word).to_ne_bytes())
         .collect();
     let address = match <[u8; 4]>::try_from(&bytes[..]) {
         Ok(v4) => IpAddr::from(v4),

@@ -101,7 +101,7 @@ pub fn redirect(
     let location = format!("{scheme}://{host}{port}{path}");
     let mut response = Response::new(());
     *response.status_mut() = config.status;
-    if let Ok(location) = HeaderValue::try_from(location) {
+    if let Ok(location) = HeaderValue::try_from(location.into_bytes()) {
         response.headers_mut().insert(LOCATION, location);
     }
     response
@@ -156,6 +156,21 @@ mod tests {
         );
         assert_eq!(response.headers()[LOCATION], expected);
         assert_eq!(response.status(), config.status);
+    }
+
+    #[test]
+    fn a_location_keeps_text_outside_ascii() {
+        let request = Request::get("/?q=Zoë").header(HOST, "h").body(()).unwrap();
+        let config = Redirect {
+            status: StatusCode::FOUND,
+            scheme: Some("https".into()),
+            host: None,
+            port: None,
+            path: None,
+        };
+        let matched = PathMatch::Segments("/".into());
+        let response = redirect(&request.into_parts().0, &matched, &config, None);
+        assert_eq!(response.headers()[LOCATION], "https://h/?q=Zoë");
     }
 
     #[test]

@@ -283,7 +283,7 @@ pub(crate) fn sni_port(name: &str) -> Option<u16> {
 /// Returns the default algorithms with AES-128-GCM first, as in Envoy and Go. It is faster than
 /// AES-256-GCM, and matches the strength of P-256 keys. A server follows its client's order.
 fn mesh_provider() -> CryptoProvider {
-    let mut provider = rustls::crypto::aws_lc_rs::default_provider();
+    let mut provider = xds_api::runtime::crypto::provider();
     let suites = &mut provider.cipher_suites;
     suites.sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     provider

@@ -86,13 +86,16 @@ pub(crate) async fn run() -> anyhow::Result<()> {
 }
 
 fn tls() -> anyhow::Result<ServerConfig> {
-    let generated = rcgen::generate_simple_self_signed(["maille-controller".to_owned()])?;
-    let key = PrivateKeyDer::try_from(generated.signing_key.serialize_der());
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let parameters = rcgen::CertificateParams::new(["maille-controller".to_owned()])?;
+    let certificate = parameters.self_signed(&key)?;
+    let key = PrivateKeyDer::try_from(key.serialize_der());
     let key = key.map_err(anyhow::Error::msg)?;
     let versions = [&rustls::version::TLS13];
-    let mut config = ServerConfig::builder_with_protocol_versions(&versions)
+    let mut config = ServerConfig::builder_with_provider(maille_tests::tls_config::provider())
+        .with_protocol_versions(&versions)?
         .with_no_client_auth()
-        .with_single_cert(vec![generated.cert.der().clone()], key)?;
+        .with_single_cert(vec![certificate.der().clone()], key)?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(config)
 }

@@ -1,6 +1,6 @@
 module maille.dev/tests/peers/flagger
 
-go 1.26.0
+go 1.27.0
 
 tool github.com/fluxcd/flagger/cmd/flagger
 

@@ -1,3 +1,3 @@
 module maille.dev/tests/peers/go-mux
 
-go 1.24.0
+go 1.27.0

@@ -8,7 +8,7 @@
     <dependency>
       <groupId>io.spiffe</groupId>
       <artifactId>java-spiffe-provider</artifactId>
-      <version>0.8.11</version>
+      <version>0.8.17</version>
     </dependency>
   </dependencies>
 </project>

@@ -10,20 +10,24 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// Reads `ca.pem`, `cert.pem` and `key.pem`. Call it once.
+/// Reads `ca.pem`, `cert.pem` and `key.pem`.
 pub(crate) fn load(directory: &Path) -> anyhow::Result<(TlsAcceptor, TlsConnector)> {
     let mut provider = default_provider();
     provider.cipher_suites = vec![cipher_suite::TLS13_AES_128_GCM_SHA256];
-    anyhow::ensure!(provider.install_default().is_ok(), "TLS is already set up");
+    let provider = Arc::new(provider);
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(directory.join("ca.pem"))?)?;
     let roots = Arc::new(roots);
     let chain = vec![CertificateDer::from_pem_file(directory.join("cert.pem"))?];
     let key = PrivateKeyDer::from_pem_file(directory.join("key.pem"))?;
-    let server = ServerConfig::builder()
-        .with_client_cert_verifier(WebPkiClientVerifier::builder(Arc::clone(&roots)).build()?)
+    let verifier =
+        WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
+    let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(verifier.build()?)
         .with_single_cert(chain.clone(), key.clone_key())?;
-    let client = ClientConfig::builder()
+    let client = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_client_auth_cert(chain, key)?;
     Ok((Arc::new(server).into(), Arc::new(client).into()))

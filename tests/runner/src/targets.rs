@@ -178,8 +178,9 @@ impl Executable<'_> {
             .args(["--include-ignored", "--exact"])
             .args(tests.iter().map(|test| &test.path));
         // Otherwise the tests call cargo, which would rebuild everything with RUSTC_BOOTSTRAP.
+        let mut directories = self.artifact.executable.ancestors();
         if std::env::var_os(BINARIES).is_none()
-            && let Some(profile_directory) = self.artifact.executable.ancestors().nth(2)
+            && let Some(profile_directory) = directories.find(|it| it.ends_with("debug"))
         {
             command.env(BINARIES, profile_directory);
         }

@@ -128,7 +128,7 @@ pub async fn call_grpc(address: SocketAddr, line: &str) -> anyhow::Result<HttpRe
         .header("content-type", "application/grpc")
         .header("te", "trailers");
     for (name, value) in words.filter_map(|word| word.split_once('=')) {
-        request = request.header(name, value);
+        request = request.header(name, value.as_bytes());
     }
     let body = Full::new(Bytes::from_static(b"\0\0\0\0\x05hello"));
     send_h2(address, request.body(body)?).await

@@ -9,7 +9,7 @@ use rcgen::{
     RevokedCertParams,
 };
 use rustls::client::Resumption;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::json;
 use tokio_rustls::TlsAcceptor;
@@ -83,7 +83,7 @@ impl TestAuthority {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let leaf = CertificateParams::new(hosts)?.signed_by(&key, &self.issuer)?;
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-        let builder = ServerConfig::builder().with_no_client_auth();
+        let builder = crate::tls_config::server_builder()?.with_no_client_auth();
         let mut config = builder.with_single_cert(vec![leaf.der().clone()], key)?;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Arc::new(config).into())
@@ -97,7 +97,7 @@ impl TestAuthority {
     ) -> anyhow::Result<Arc<ClientConfig>> {
         let mut roots = RootCertStore::empty();
         roots.add(self.root.clone())?;
-        let builder = ClientConfig::builder().with_root_certificates(roots);
+        let builder = crate::tls_config::client_builder()?.with_root_certificates(roots);
         let mut config = match identity {
             Some(identity) => {
                 let key = PrivateKeyDer::Pkcs8(identity.key.serialize_der().into());

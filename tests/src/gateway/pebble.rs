@@ -117,7 +117,7 @@ impl Pebble {
         ensure!(response.status == 200, "{response:?}");
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(response.body.as_bytes())?)?;
-        let builder = ClientConfig::builder().with_root_certificates(roots);
+        let builder = crate::tls_config::client_builder()?.with_root_certificates(roots);
         let mut config = builder.with_no_client_auth();
         config.resumption = Resumption::disabled();
         Ok(Arc::new(config))

@@ -82,7 +82,7 @@ impl Pki {
         for name in ["admin", "controller-manager", "scheduler", "proxy"] {
             pki.write_kubeconfig(name)?;
         }
-        let accounts = KeyPair::generate()?;
+        let accounts = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         pki.write("accounts.key", &accounts.serialize_pem())?;
         pki.write("accounts.pub", &accounts.public_key_pem())?;
         Ok(pki)
@@ -113,7 +113,7 @@ impl Pki {
             .push(DnType::CommonName, format!("cluster {name}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         self.write(&format!("{name}.crt"), &params.self_signed(&key)?.pem())?;
         self.write(&format!("{name}.key"), &key.serialize_pem())?;
         Ok(Issuer::new(params, key))
@@ -145,7 +145,7 @@ impl Pki {
             [] => ExtendedKeyUsagePurpose::ClientAuth,
             _ => ExtendedKeyUsagePurpose::ServerAuth,
         }];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         self.write(
             &format!("{file}.crt"),
             &params.signed_by(&key, issuer)?.pem(),

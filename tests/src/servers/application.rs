@@ -236,7 +236,7 @@ async fn handle(
             let name = HeaderName::from_bytes(name.as_bytes()).map_err(|_| AbortReason::Invalid)?;
             response.headers_mut().append(
                 name,
-                HeaderValue::from_str(value).map_err(|_| AbortReason::Invalid)?,
+                HeaderValue::from_bytes(value.as_bytes()).map_err(|_| AbortReason::Invalid)?,
             );
         }
     }

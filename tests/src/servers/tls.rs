@@ -9,7 +9,7 @@ use anyhow::ensure;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig};
+use rustls::{ClientConnection, RootCertStore};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -44,12 +44,13 @@ pub async fn terminate(
         Some(root) => {
             let mut roots = RootCertStore::empty();
             roots.add(CertificateDer::from_pem_slice(root.as_bytes())?)?;
-            WebPkiClientVerifier::builder(roots.into()).build()?
+            WebPkiClientVerifier::builder_with_provider(roots.into(), crate::tls_config::provider())
+                .build()?
         }
         None => WebPkiClientVerifier::no_client_auth(),
     };
     let pem = xds_api::runtime::pem::certificate(&certificate);
-    let config = ServerConfig::builder().with_client_cert_verifier(verifier);
+    let config = crate::tls_config::server_builder()?.with_client_cert_verifier(verifier);
     let config = config.with_single_cert(vec![certificate], key)?;
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
     let listener = TcpListener::bind(address).await?;
@@ -86,7 +87,8 @@ pub async fn server(name: &'static str) -> anyhow::Result<SocketAddr> {
 
 /// Returns a TLS `ClientHello` with `name` as its SNI. Fails if the name is invalid.
 pub fn client_hello(name: &str) -> anyhow::Result<Vec<u8>> {
-    let config = ClientConfig::builder().with_root_certificates(RootCertStore::empty());
+    let config =
+        crate::tls_config::client_builder()?.with_root_certificates(RootCertStore::empty());
     let config = Arc::new(config.with_no_client_auth());
     let name = ServerName::try_from(name.to_owned())?;
     let mut bytes = Vec::new();

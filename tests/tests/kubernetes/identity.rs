@@ -166,7 +166,9 @@ async fn check_admin_renewal(
     const NAME: &str = "maille-admin";
     let mut expiring = CertificateParams::new(Vec::new())?;
     expiring.not_after = date_time_ymd(2030, 1, 1);
-    let expiring = expiring.self_signed(&KeyPair::generate()?)?.pem();
+    let expiring = expiring
+        .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?
+        .pem();
     let secrets: Api<Secret> = Api::namespaced(client.clone(), SYSTEM);
     let patch = Patch::Merge(json!({"stringData": {"client.crt": expiring}}));
     secrets.patch(NAME, &PatchParams::default(), &patch).await?;

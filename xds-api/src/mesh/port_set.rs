@@ -16,7 +16,7 @@ pub struct InvalidPortSet(String);
 impl PortSet {
     /// Returns the set of all ports.
     pub fn all() -> Self {
-        Self(vec![1..=u16::MAX])
+        Self(vec![RangeInclusive::new(1, u16::MAX)])
     }
 
     /// Returns whether the set has no port.

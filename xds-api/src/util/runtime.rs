@@ -2,6 +2,7 @@
 
 pub mod address_guard;
 pub mod atomic_file;
+pub mod crypto;
 pub mod dial;
 pub mod exposition;
 pub mod http1;

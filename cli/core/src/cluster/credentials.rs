@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use rustls::crypto::aws_lc_rs;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use xds_api::runtime::pem;
@@ -125,7 +124,7 @@ fn config(
     key: PrivateKeyDer<'static>,
     roots: Vec<CertificateDer<'static>>,
 ) -> Result<ClientConfig, rustls::Error> {
-    let provider = Arc::new(aws_lc_rs::default_provider());
+    let provider = Arc::new(xds_api::runtime::crypto::provider());
     let mut store = RootCertStore::empty();
     for root in roots {
         store.add(root)?;
@@ -201,7 +200,7 @@ mod tests {
 
     #[test]
     fn warns_a_month_before_the_certificate_expires() {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.not_after = date_time_ymd(2030, 6, 30);
         let certificate = params.self_signed(&key).unwrap().pem();

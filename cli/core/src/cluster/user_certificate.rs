@@ -35,7 +35,7 @@ const PEM_END: &str = "-----END CERTIFICATE-----\n";
 pub(super) async fn request_certificate(kubernetes: &Kubernetes) -> Outcome<Credentials> {
     let failed =
         |error: rcgen::Error| Failure::failed("cannot generate a private key").caused_by(error);
-    let key = KeyPair::generate().map_err(failed)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let request = CertificateParams::default().serialize_request(&key);
     let request = request
         .and_then(|generated| generated.pem())
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn the_issued_chain_has_the_user_certificate_and_the_cas() {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let generated = CertificateParams::default().self_signed(&key).unwrap();
         let status = |chain: &str| json!({"certificate": STANDARD.encode(chain)});
         let full_chain = generated.pem().repeat(2);

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use cli_core::printer::one_line;
 use cli_core::traffic::{Figures, PartyView};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::layout::{Layout, Point};
 use super::topology::{Link, Topology};
@@ -26,7 +26,7 @@ struct PlacedLink<'a> {
 }
 
 /// Returns the line and the label of each link, with problems last, and so on top.
-pub(super) fn draw(location: &Location, topology: &Topology, layout: &Layout) -> Vec<[Markup; 2]> {
+pub(super) fn draw(location: &Location, topology: &Topology, layout: &Layout) -> Vec<[Html; 2]> {
     let placed = topology
         .links
         .iter()
@@ -115,7 +115,7 @@ impl PlacedLink<'_> {
             && (label.1 - y).abs() < LABEL_HEIGHT.midpoint(height)
     }
 
-    fn render(&self, location: &Location, topology: &Topology, is_crowded: bool) -> [Markup; 2] {
+    fn render(&self, location: &Location, topology: &Topology, is_crowded: bool) -> [Html; 2] {
         let Self {
             ends: (from, to),
             link,

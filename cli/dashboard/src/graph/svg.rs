@@ -2,7 +2,7 @@
 
 use cli_core::printer::{one_line, pluralize};
 use cli_core::traffic::{Figures, PartyView};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::layout::{Layout, NODE_HEIGHT, NODE_WIDTH, Point};
 use super::links::{self, volume};
@@ -17,7 +17,7 @@ const MAX_LABELLED_LINKS: usize = 24;
 /// A small graph is centred in this area, instead of being magnified.
 const MIN_SIZE: Point = (1_000.0, 440.0);
 
-pub(crate) fn render(location: &Location, topology: &Topology, layout: &Layout) -> Markup {
+pub(crate) fn render(location: &Location, topology: &Topology, layout: &Layout) -> Html {
     let (width, height) = (layout.size.0.max(MIN_SIZE.0), layout.size.1.max(MIN_SIZE.1));
     let (x, y) = (
         (layout.size.0 - width) / 2.0,
@@ -43,7 +43,7 @@ pub(crate) fn render(location: &Location, topology: &Topology, layout: &Layout) 
     }
 }
 
-fn draw_node(location: &Location, party: &PartyView, node: &Node, (x, y): Point) -> Markup {
+fn draw_node(location: &Location, party: &PartyView, node: &Node, (x, y): Point) -> Html {
     let is_service = party.kind == PartyView::SERVICE;
     let prefix = if is_service { "svc/" } else { "" };
     let (health, name) = (

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use cli_core::traffic::{PartyView, Security, format_duration};
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use xds_api::maille::v1::{MeshEvent, TrafficResponse};
 
 use crate::calls::Call;
@@ -24,7 +24,7 @@ pub(super) fn has_problem(call: &Call) -> bool {
     Health::of(&call.figures) > Health::Healthy || call.security == Security::Plaintext
 }
 
-pub(super) fn render(location: &Location, calls: &[Call], response: &TrafficResponse) -> Markup {
+pub(super) fn render(location: &Location, calls: &[Call], response: &TrafficResponse) -> Html {
     let (problems, now) = (ordered(calls), Timestamp::now().as_second());
     let is_listed =
         |it: &&MeshEvent| it.is_mesh_wide || ["", &it.namespace].contains(&location.namespace());
@@ -56,7 +56,7 @@ pub(super) fn render(location: &Location, calls: &[Call], response: &TrafficResp
     }
 }
 
-fn item(location: &Location, call: &Call, cause: Option<&MeshEvent>) -> Markup {
+fn item(location: &Location, call: &Call, cause: Option<&MeshEvent>) -> Html {
     let (it, (health, problem)) = (&call.figures, health::diagnose(&call.figures));
     let stats = &it.stats;
     let problem = match problem {

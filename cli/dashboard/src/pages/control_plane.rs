@@ -7,7 +7,7 @@ use cli_core::printer::{format_time, one_line};
 use cli_core::traffic::PartyView;
 use futures_util::join;
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::{Response, Status};
 use xds_api::maille::v1::{self as api, RootPhase};
 
@@ -60,14 +60,14 @@ pub(crate) async fn control_plane(location: &Location, source: &Source) -> Outco
 }
 
 /// Renders a part of the page, or the reason why it is missing.
-fn section<T>(title: &str, data: &Result<T, Status>, render: impl FnOnce(&T) -> Markup) -> Markup {
+fn section<T>(title: &str, data: &Result<T, Status>, render: impl FnOnce(&T) -> Html) -> Html {
     match data {
         Ok(data) => render(data),
         Err(status) => widgets::table(title, [], std::iter::empty(), status.message()),
     }
 }
 
-fn status_tiles(status: &api::StatusResponse) -> Markup {
+fn status_tiles(status: &api::StatusResponse) -> Html {
     let index = status.state.as_ref().map_or(0, |state| state.index);
     html! {
         @if status.leader.is_empty() { (widgets::tile("Leader", "none", Health::Failing)) }
@@ -78,7 +78,7 @@ fn status_tiles(status: &api::StatusResponse) -> Markup {
     }
 }
 
-fn controllers(response: &api::MembersResponse) -> Markup {
+fn controllers(response: &api::MembersResponse) -> Html {
     let cells = response.members.iter().map(|member| {
         let health = if member.reachable { Health::Healthy } else { Health::Failing };
         html! {
@@ -105,7 +105,7 @@ fn is_lagging(proxy: &api::Proxy) -> bool {
     proxy.behind_seconds > 0 || !proxy.last_nack.is_empty() || proxy.controller.is_empty()
 }
 
-fn lagging_proxies(location: &Location, proxies: &[&api::Proxy]) -> Markup {
+fn lagging_proxies(location: &Location, proxies: &[&api::Proxy]) -> Html {
     let cells = proxies.iter().map(|proxy| {
         let (namespace, name) = proxy.node.split_once('/').unwrap_or_default();
         html! {
@@ -129,7 +129,7 @@ fn lagging_proxies(location: &Location, proxies: &[&api::Proxy]) -> Markup {
     )
 }
 
-fn certificates(authority: &api::AuthorityResponse, proxies: &[api::Proxy]) -> Markup {
+fn certificates(authority: &api::AuthorityResponse, proxies: &[api::Proxy]) -> Html {
     let roots = authority.roots.iter().map(|root| {
         let role = match root.phase() {
             RootPhase::Active => "Root",
@@ -170,7 +170,7 @@ fn certificates(authority: &api::AuthorityResponse, proxies: &[api::Proxy]) -> M
     )
 }
 
-fn remaining(seconds: i64) -> Markup {
+fn remaining(seconds: i64) -> Html {
     if seconds > 0 {
         html! { (widgets::duration(seconds)) }
     } else {
@@ -178,7 +178,7 @@ fn remaining(seconds: i64) -> Markup {
     }
 }
 
-fn rollout(status: &api::StatusResponse) -> Markup {
+fn rollout(status: &api::StatusResponse) -> Html {
     let cells = status.rollout.iter().map(|rollout| html! {
         td { (rollout.id) }
         td { progress max="100" value=(rollout.share) aria-label="Share of proxies" {} " " (rollout.share) "%" }

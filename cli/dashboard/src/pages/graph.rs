@@ -5,7 +5,7 @@ use cli_core::failure::Outcome;
 use cli_core::printer::pluralize;
 use cli_core::traffic::{self, Security, is_meshed};
 use futures_util::try_join;
-use maud::{Markup, html};
+use maud::{Html, html};
 use xds_api::maille::v1::{TrafficRequest, WorkloadsResponse};
 
 use super::{attention, in_namespace, inventory, query};
@@ -70,7 +70,7 @@ pub(crate) async fn graph(
     })
 }
 
-fn filters(location: &Location) -> Markup {
+fn filters(location: &Location) -> Html {
     html! {
         form action=(Page::Graph.path()) {
             input #find type="search" name="find" value=(location.get("find")) placeholder="Filter by name"
@@ -102,7 +102,7 @@ fn is_selected(location: &Location, call: &Call) -> bool {
         }
 }
 
-fn no_traffic(location: &Location, inventory: &WorkloadsResponse) -> Markup {
+fn no_traffic(location: &Location, inventory: &WorkloadsResponse) -> Html {
     let parties = inventory
         .workloads
         .iter()
@@ -127,7 +127,7 @@ fn no_traffic(location: &Location, inventory: &WorkloadsResponse) -> Markup {
     }
 }
 
-fn controls() -> Markup {
+fn controls() -> Html {
     html! {
         div .zoom {
             @for (action, label, sign) in [("in", "Zoom in", "+"), ("out", "Zoom out", "−"), ("fit", "Fit the graph", "⤢")] {
@@ -137,7 +137,7 @@ fn controls() -> Markup {
     }
 }
 
-fn legend(location: &Location, topology: &Topology) -> Markup {
+fn legend(location: &Location, topology: &Topology) -> Html {
     let list = location.go_to(Page::List).with("ns", location.namespace());
     html! {
         p .legend {

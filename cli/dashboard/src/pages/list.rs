@@ -6,7 +6,7 @@ use cli_core::cluster::Client;
 use cli_core::failure::Outcome;
 use cli_core::traffic::{self, PartyView, ResourceRow};
 use futures_util::try_join;
-use maud::{Markup, html};
+use maud::{Html, html};
 use xds_api::maille::v1::TrafficRequest;
 use xds_api::maille::v1::traffic_request::{Dimension, Granularity, Perspective};
 
@@ -70,7 +70,7 @@ pub(crate) async fn list(location: &Location, source: &Source) -> Outcome<Conten
 }
 
 /// Renders the rows that match the namespace and the search, those with problems first.
-fn table(location: &Location, title: &str, mut rows: Vec<ResourceRow>) -> Markup {
+fn table(location: &Location, title: &str, mut rows: Vec<ResourceRow>) -> Html {
     let search = location.get("q").to_lowercase();
     rows.retain(|ResourceRow { resource, .. }| {
         let name = format!("{}/{}", resource.namespace, resource.name);

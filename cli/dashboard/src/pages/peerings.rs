@@ -3,7 +3,7 @@
 use cli_core::cluster::Client;
 use cli_core::printer::one_line;
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 use tonic::Status;
 use xds_api::maille::v1 as api;
@@ -25,7 +25,7 @@ pub(super) async fn fetch(source: &Source) -> Result<Vec<Value>, Status> {
 }
 
 /// Renders nothing for a mesh without Peerings.
-pub(super) fn table(peerings: &[Value]) -> Markup {
+pub(super) fn table(peerings: &[Value]) -> Html {
     let headings = [
         "Trust domain",
         "Link",
@@ -41,7 +41,7 @@ pub(super) fn table(peerings: &[Value]) -> Markup {
     }
 }
 
-fn row(peering: &Value) -> Markup {
+fn row(peering: &Value) -> Html {
     let text = |value: &Value| one_line(value.as_str().unwrap_or_default()).to_string();
     let status = &peering["status"];
     let conditions = status["conditions"].as_array().into_iter().flatten();

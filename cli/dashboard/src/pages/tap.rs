@@ -9,7 +9,7 @@ use cli_core::failure::{Exit, Failure, Outcome};
 use cli_core::printer::one_line;
 use cli_core::traffic::{self, EventView, PartyView};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::{Code, Status};
 use xds_api::maille::v1::{TapEvent, TapFilter, TapRequest, TapResponse};
 use xds_api::traffic::ERROR_REASONS;
@@ -22,7 +22,7 @@ use crate::widgets;
 /// More than anyone can read.
 const EVENTS_PER_SECOND: u32 = 20;
 
-pub(super) fn panel(location: &Location) -> Markup {
+pub(super) fn panel(location: &Location) -> Html {
     let fields = [
         ("status", "Status", "5xx, error, denied"),
         ("reason", "Reason", "timeout, fault"),
@@ -172,7 +172,7 @@ impl TapTotals {
     }
 }
 
-fn row(location: &Location, event: TapEvent) -> Markup {
+fn row(location: &Location, event: TapEvent) -> Html {
     let why = super::why::page_of(location, &event);
     let event = &EventView::from(event);
     let (health, result) = (Health::of_error(&event.error), event.result());

@@ -17,9 +17,12 @@ const SERVER_NAME: &str = "application.example";
 /// Generates a self-signed certificate and its key as one PEM file. All applications of a run serve
 /// with it, and clients trust it.
 pub(crate) fn certificate() -> Outcome<String> {
-    let generated = rcgen::generate_simple_self_signed([SERVER_NAME.to_string()]);
-    let generated = generated.context("cannot generate the demo applications' certificate")?;
-    Ok(generated.cert.pem() + &generated.signing_key.serialize_pem())
+    let generate = || -> Result<String, rcgen::Error> {
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+        let parameters = rcgen::CertificateParams::new([SERVER_NAME.to_owned()])?;
+        Ok(parameters.self_signed(&key)?.pem() + &key.serialize_pem())
+    };
+    generate().context("cannot generate the demo applications' certificate")
 }
 
 /// Builds the server's TLS acceptor.

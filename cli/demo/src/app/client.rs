@@ -72,7 +72,8 @@ fn parse_header(line: &str) -> Outcome<(HeaderName, HeaderValue)> {
     };
     let (name, value) = line.split_once(':').ok_or_else(invalid)?;
     let name = HeaderName::try_from(name.trim()).map_err(|error| invalid().caused_by(error))?;
-    let value = HeaderValue::try_from(value.trim()).map_err(|error| invalid().caused_by(error))?;
+    let value = HeaderValue::from_bytes(value.trim().as_bytes())
+        .map_err(|error| invalid().caused_by(error))?;
     Ok((name, value))
 }
 

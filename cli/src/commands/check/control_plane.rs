@@ -592,7 +592,7 @@ mod tests {
     #[test]
     fn outdated_root_bundles_are_reported() {
         let root = || {
-            let key = KeyPair::generate().expect("a key");
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
             let params = CertificateParams::new(Vec::new()).expect("no names");
             params.self_signed(&key).expect("a certificate")
         };

@@ -40,6 +40,14 @@ fn an_injected_file_keeps_its_hook_path() {
 }
 
 #[test]
+fn a_hook_with_a_header_outside_ascii_is_rewritten() {
+    let mut pod = web();
+    pod.pointer_mut(HOOK).unwrap()["httpHeaders"] = json!([{"name": "x-user", "value": "Zoë"}]);
+    let (stored, _) = injected(&random_injector(), &pod);
+    assert_ne!(stored.pointer(HOOK).unwrap()["path"], "/bye");
+}
+
+#[test]
 fn a_hook_in_the_node_mode_gets_one_secret_header() {
     let mut pod = web();
     pod["metadata"]["labels"]["maille.dev/sidecar"] = json!("node");

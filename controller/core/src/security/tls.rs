@@ -32,7 +32,7 @@ pub(crate) const ALPN_HTTP1: &[u8] = b"http/1.1";
 
 /// Returns the aws-lc crypto provider, which prefers X25519MLKEM768.
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
+    Arc::new(xds_api::runtime::crypto::provider())
 }
 
 /// The only TLS version in use, except at the bundle endpoint.

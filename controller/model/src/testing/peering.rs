@@ -25,7 +25,8 @@ pub fn peering(mut spec: serde_json::Value) -> String {
 pub fn root() -> String {
     let mut params = rcgen::CertificateParams::default();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap());
+    let certificate =
+        params.self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     xds_api::runtime::pem::certificate(certificate.unwrap().der())
 }
 

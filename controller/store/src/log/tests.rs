@@ -452,7 +452,7 @@ impl FileSystem for FailingSync {
     fn sync_data(&self, file: &fs::File) -> std::io::Result<()> {
         match self
             .remaining
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |remaining| {
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, |remaining| {
                 remaining.checked_sub(1)
             }) {
             Ok(1) => Err(std::io::Error::other("the disk has gone")),

@@ -18,7 +18,7 @@ use xds_api::mesh_version::MeshVersion;
 const ALPN: &[u8] = b"h2";
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-    LazyLock::new(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+    LazyLock::new(|| Arc::new(xds_api::runtime::crypto::provider()));
 
 /// The reason why a key, certificate and roots cannot form a TLS config.
 #[derive(Debug, thiserror::Error)]

@@ -194,7 +194,9 @@ mod tests {
         let accepted = [DigitalSignature, KeyCertSign, CrlSign].map(|usage| {
             let mut params = rcgen::CertificateParams::default();
             params.key_usages = vec![DigitalSignature, usage];
-            let request = params.serialize_request(&rcgen::KeyPair::generate().unwrap());
+            let request = params.serialize_request(
+                &rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+            );
             let leaf = ca.sign(request.unwrap().der(), ID, Duration::from_secs(3600));
             let leaf = CertificateDer::from(&leaf[..]);
             verifier

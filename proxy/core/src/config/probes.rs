@@ -222,14 +222,15 @@ impl HttpGetAction {
         let host = fields.string("host").unwrap_or_default();
         let headers = fields.labels("headers");
         fields.limit_entries("headers", headers.len(), MAX_HEADERS);
-        let header = |(name, value): (String, String)| match (name.parse(), value.parse()) {
-            (Ok(name), Ok(value)) => Some((name, value)),
-            _ => {
-                let text = format!("{name}: {value:?} is not a valid header");
-                fields.error("headers", text);
-                None
-            }
-        };
+        let header =
+            |(name, value): (String, String)| match (name.parse(), value.as_bytes().try_into()) {
+                (Ok(name), Ok(value)) => Some((name, value)),
+                _ => {
+                    let text = format!("{name}: {value:?} is not a valid header");
+                    fields.error("headers", text);
+                    None
+                }
+            };
         let headers = headers.into_iter().filter_map(header).collect();
         fields.finish();
         Some(Self {

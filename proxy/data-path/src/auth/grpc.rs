@@ -58,7 +58,10 @@ pub(super) fn check(
     };
     let mut call = Request::post(CHECK_PATH)
         .version(Version::HTTP_2)
-        .header(HOST, config.host.as_deref().unwrap_or(request.host()))
+        .header(
+            HOST,
+            config.host.as_deref().unwrap_or(request.host()).as_bytes(),
+        )
         .header(CONTENT_TYPE, "application/grpc")
         .header(TE, "trailers");
     if request.routes.is_some() {
@@ -232,7 +235,7 @@ fn header(option: &HeaderValueOption) -> Result<Option<(HeaderName, HeaderValue)
     let value = if header.value.is_empty() {
         HeaderValue::from_bytes(&header.raw_value)?
     } else {
-        HeaderValue::try_from(&header.value)?
+        HeaderValue::from_bytes(header.value.as_bytes())?
     };
     Ok(Some((HeaderName::try_from(&header.key)?, value)))
 }
@@ -270,6 +273,13 @@ mod tests {
         let mut lines = Vec::from_iter(headers.iter().map(line));
         lines.sort();
         lines.join(" ")
+    }
+
+    #[test]
+    fn a_value_may_have_text_outside_ascii() {
+        let mut user = option("x-user", "", None, 0);
+        user.header.as_mut().unwrap().value = "Zoë".to_owned();
+        assert_eq!(header(&user).unwrap().unwrap().1, "Zoë");
     }
 
     #[test]

@@ -36,7 +36,10 @@ pub(super) fn check(
     let mut check = Request::builder()
         .method(config.method.as_deref().unwrap_or(method))
         .uri(target)
-        .header(HOST, config.host.as_deref().unwrap_or(&reading.host))
+        .header(
+            HOST,
+            config.host.as_deref().unwrap_or(&reading.host).as_bytes(),
+        )
         .header(CONTENT_LENGTH, body.len());
     let address = request.client.address.to_string();
     let full_url = format!("{}://{}{}", url.scheme, url.authority, url.target);
@@ -61,7 +64,7 @@ pub(super) fn check(
         |name: &str| !config.follows_gateway_api || config.allowed_headers.contains(name);
     for (name, value) in original {
         if !value.is_empty() && is_wanted(name) {
-            check = check.header(name, value);
+            check = check.header(name, value.as_bytes());
         }
     }
     for (name, value) in &request.head.headers {
@@ -133,7 +136,7 @@ pub(super) fn decide(
             let mut headers = HeaderMap::from_iter(cookies);
             headers.insert(
                 LOCATION,
-                HeaderValue::try_from(url).map_err(http::Error::from)?,
+                HeaderValue::try_from(url.into_bytes()).map_err(http::Error::from)?,
             );
             Err(Rejection::denied(StatusCode::FOUND, headers, Bytes::new()))
         }

@@ -122,7 +122,7 @@ pub(super) fn with_request<T>(text: &str, test: impl FnOnce(&mut CheckedRequest<
     let (method, target) = lines.next().unwrap().split_once(' ').unwrap();
     let mut request = http::Request::builder().method(method).uri(target);
     for (name, value) in lines.filter_map(|line| line.split_once(": ")) {
-        request = request.header(name, value);
+        request = request.header(name, value.as_bytes());
     }
     let (mut head, mut body) = request.body(Body::empty()).unwrap().into_parts();
     test(&mut CheckedRequest {

@@ -4,7 +4,7 @@
 //! does not retain old routes.
 
 use super::access::BoundPolicy;
-use super::termination::server_config;
+use super::termination::{KeyExchange, server_config};
 use super::{GatewayServer, gateway_in, service_label};
 use crate::router::Destination;
 use parking_lot::MutexGuard;
@@ -81,7 +81,7 @@ pub(super) struct BindingCache {
     snapshot: Weak<Snapshot>,
     gateway: Option<Arc<Gateway>>,
     /// By the listener's ID.
-    tls: HashMap<Arc<str>, Arc<ServerConfig>>,
+    tls: HashMap<(Arc<str>, KeyExchange), Arc<ServerConfig>>,
     /// By port and by the address of the config, with whether the endpoints are current.
     virtual_hosts: HashMap<(u16, usize), (Arc<BoundVirtualHost>, bool)>,
     views: HashMap<(u16, Box<[u8]>), Arc<HostView>>,
@@ -130,16 +130,23 @@ impl GatewayServer {
         gateway: &Arc<Gateway>,
         port: &GatewayPort,
         listener: &GatewayListener,
+        exchange: KeyExchange,
     ) -> Result<Arc<ServerConfig>, rustls::Error> {
         let (mut cache, _) = self.sync_bindings();
         let is_current = cache.gateway.as_ref().map(Arc::as_ptr) == Some(Arc::as_ptr(gateway));
-        if let Some(config) = cache.tls.get(&listener.id).filter(|_| is_current) {
+        let key = (listener.id.clone(), exchange);
+        if is_current && let Some(config) = cache.tls.get(&key) {
             return Ok(config.clone());
         }
         let validation = port.validation(listener).map(Arc::as_ref);
-        let config = server_config(listener, validation, &self.settings.shared.tickets)?;
+        let config = server_config(
+            listener,
+            validation,
+            &self.settings.shared.tickets,
+            exchange,
+        )?;
         if is_current {
-            cache.tls.insert(listener.id.clone(), config.clone());
+            cache.tls.insert(key, config.clone());
         }
         Ok(config)
     }

@@ -72,7 +72,7 @@ pub(super) fn redirect_to_error_page(
     }
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::FOUND;
-    let location = HeaderValue::from_str(url).ok();
+    let location = HeaderValue::from_bytes(url.as_bytes()).ok();
     response
         .headers_mut()
         .extend(location.map(|it| (LOCATION, it)));

@@ -6,7 +6,7 @@ use super::client_certificate::{CertificateCache, ClientCertificate};
 use super::limits::ConnectionPermit;
 use super::opaque::OpaqueRoute;
 use super::proxy_protocol::{self, ProxyHeader};
-use super::termination::HTTP2_ALPN;
+use super::termination::{HTTP2_ALPN, KeyExchange};
 use bytes::{Bytes, BytesMut};
 use proxy_rules::snapshot::{ClientValidation, Gateway, GatewayPort, ListenerProtocol};
 use proxy_wire::detect::sni::{SniResult, parse_sni};
@@ -14,10 +14,11 @@ use proxy_wire::http::Failure;
 use proxy_wire::tcp::Stream;
 use proxy_wire::tls::resumed;
 use rustls::pki_types::CertificateDer;
+use rustls::server::Acceptor;
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tokio_rustls::{TlsAcceptor, TlsStream};
+use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 
 /// The reads in which a PROXY header or a ClientHello must arrive, because each parses it again.
 /// The longest ClientHello fills 31 of the smallest TCP segments.
@@ -148,9 +149,12 @@ async fn open_tls(
         metrics.handshake("gateway", "failed");
         OpenError::Rejected(Failure::Tls.name())
     };
-    let config = client.server.tls_config(gateway, port, listener);
-    let acceptor = TlsAcceptor::from(config.map_err(|error| failed(error.to_string()))?);
-    let tls = acceptor.accept(stream.into_io()).await;
+    let start = LazyConfigAcceptor::new(Acceptor::default(), stream.into_io()).await;
+    let start = start.map_err(|error| failed(error.to_string()))?;
+    let exchange = KeyExchange::for_client(&start.client_hello());
+    let config = client.server.tls_config(gateway, port, listener, exchange);
+    let config = config.map_err(|error| failed(error.to_string()))?;
+    let tls = start.into_stream(config).await;
     let tls = tls.map_err(|error| failed(error.to_string()))?;
     let state = tls.get_ref().1;
     metrics.handshake("gateway", if resumed(state) { "resumed" } else { "full" });

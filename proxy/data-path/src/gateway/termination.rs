@@ -14,8 +14,8 @@ use rustls::server::{
 };
 use rustls::sign::CertifiedKey;
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig,
-    SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, NamedGroup, RootCertStore,
+    ServerConfig, SignatureScheme,
 };
 use std::ops::RangeInclusive;
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -25,6 +25,35 @@ pub(super) const HTTP2_ALPN: &[u8] = b"h2";
 const HTTP_ALPN: [&[u8]; 3] = [HTTP2_ALPN, b"http/1.1", b"http/1.0"];
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(default_provider()));
+
+/// The groups for a key exchange. rustls prefers P-384 to X25519 and P-256, although clients send
+/// no key for it at first. That would cost them a round trip, and the gateway far more CPU time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum KeyExchange {
+    WithoutP384,
+    Any,
+}
+
+impl KeyExchange {
+    /// Leaves out P-384, unless the client may need it.
+    pub(super) fn for_client(hello: &ClientHello<'_>) -> Self {
+        let offered = hello.named_groups().unwrap_or_default();
+        if offered.contains(&NamedGroup::X25519) || offered.contains(&NamedGroup::secp256r1) {
+            Self::WithoutP384
+        } else {
+            Self::Any
+        }
+    }
+
+    fn provider(self) -> Arc<CryptoProvider> {
+        let mut provider = default_provider();
+        if self == Self::WithoutP384 {
+            let groups = &mut provider.kx_groups;
+            groups.retain(|it| it.name() != NamedGroup::secp384r1);
+        }
+        Arc::new(provider)
+    }
+}
 
 /// The keys of session tickets, which rustls rotates. A ticket is valid on every worker and across
 /// config changes, but only for its SNI.
@@ -36,10 +65,11 @@ pub(super) fn server_config(
     listener: &GatewayListener,
     validation: Option<&ClientValidation>,
     tickets: &TicketKeys,
+    exchange: KeyExchange,
 ) -> Result<Arc<ServerConfig>, Error> {
     let is_https = listener.protocol == ListenerProtocol::Https;
     let validation = validation.filter(|_| is_https);
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER));
+    let builder = ServerConfig::builder_with_provider(exchange.provider());
     let builder = if listener.requires_tls13 {
         builder.with_protocol_versions(&[&rustls::version::TLS13])?
     } else {

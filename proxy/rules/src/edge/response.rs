@@ -71,7 +71,7 @@ impl FixedResponse {
             let rest = location.strip_prefix(&expand_url(start, url, other).ok()?)?;
             (rest.is_empty() || rest.starts_with(['/', '?', '#'])).then_some(())?;
         }
-        location.try_into().ok()
+        location.into_bytes().try_into().ok()
     }
 }
 

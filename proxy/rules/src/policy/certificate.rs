@@ -103,7 +103,9 @@ mod tests {
         params
             .distinguished_name
             .push(DnType::CommonName, common_name);
-        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let certificate = params
+            .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap();
         CertificateNames::parse(certificate.der()).unwrap()
     }
 

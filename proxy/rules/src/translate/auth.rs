@@ -56,7 +56,8 @@ fn external(proto: &v1::ExternalAuth) -> Result<Box<ExternalAuth>, ValidationErr
 
 fn basic(proto: &v1::BasicAuth) -> Result<BasicAuth, ValidationError> {
     let quoted = proto.realm.replace('\\', "\\\\").replace('"', "\\\"");
-    let Ok(challenge) = HeaderValue::try_from(format!("Basic realm=\"{quoted}\"")) else {
+    let challenge = format!("Basic realm=\"{quoted}\"");
+    let Ok(challenge) = HeaderValue::try_from(challenge.into_bytes()) else {
         return invalid("realm", "is not valid in a header");
     };
     Ok(BasicAuth {

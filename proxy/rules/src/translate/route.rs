@@ -81,6 +81,7 @@ pub(super) fn header_name(text: &str) -> Result<HeaderName, ValidationError> {
 }
 
 fn header_value(text: &str) -> Result<HeaderValue, ValidationError> {
-    text.parse()
+    // The conversions from `str` reject text outside ASCII.
+    HeaderValue::from_bytes(text.as_bytes())
         .map_err(|_| ValidationError::new(format!("{text:?} is not a valid header value")))
 }

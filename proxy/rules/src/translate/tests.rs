@@ -37,7 +37,7 @@ const PORT: &str = "shop/api:80";
 fn root_certificate() -> rustls::pki_types::CertificateDer<'static> {
     let mut params = rcgen::CertificateParams::default();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     params.self_signed(&key).unwrap().into()
 }
 

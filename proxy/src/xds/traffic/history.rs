@@ -85,7 +85,7 @@ impl ReportHistory {
         self.reports += 1;
         let sequence = self.sequence();
         let copy = |period: &mut SentPeriod| {
-            period.pending = Some(sequence).filter(|_| !period.holders.contains(&table));
+            period.pending = (!period.holders.contains(&table)).then_some(sequence);
             period.pending.map(|_| ResentPeriod {
                 period: Some(period.decode()),
                 age_millis: millis(now - period.ended),

@@ -145,7 +145,7 @@ pub(super) fn grpc_trailers(failure: Failure, text: &str) -> HeaderMap {
     let mut trailers = HeaderMap::new();
     trailers.insert(ERROR_HEADER, HeaderValue::from_static(failure.name()));
     trailers.insert(GRPC_STATUS, HeaderValue::from(failure.codes().1));
-    if let Ok(text) = HeaderValue::try_from(text) {
+    if let Ok(text) = HeaderValue::from_bytes(text.as_bytes()) {
         trailers.insert(GRPC_MESSAGE, text);
     }
     trailers

@@ -157,7 +157,7 @@ pub(super) fn restore_upgrade(request: &mut request::Parts) -> Option<()> {
         if offered.any(|token| token.trim().eq_ignore_ascii_case("h2c")) {
             return None;
         }
-        let protocol = HeaderValue::try_from(protocol.as_str()).ok()?;
+        let protocol = HeaderValue::from_bytes(protocol.as_str().as_bytes()).ok()?;
         request.method = match method {
             None => Method::GET,
             Some(method) => Method::from_bytes(method.as_bytes()).ok()?,

@@ -161,7 +161,7 @@ fn verifier(settings: &TlsOrigination, provider: &CryptoProvider) -> Arc<dyn Ser
 }
 
 fn client_config(settings: &TlsOrigination, alpn: &[u8]) -> Result<Arc<ClientConfig>, TlsError> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let provider = Arc::new(xds_api::runtime::crypto::provider());
     let verifier = verifier(settings, &provider);
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

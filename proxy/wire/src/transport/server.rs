@@ -36,6 +36,9 @@ use tokio::time::Instant;
 
 /// The time that a client gets to send its first request before a graceful shutdown.
 const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
+/// The reset streams that a connection from outside the mesh remembers, to ignore their late
+/// frames. An idle connection keeps their memory.
+const OUTSIDE_REMEMBERED_RESETS: usize = 50;
 
 /// An accepted stream.
 #[derive(Debug)]
@@ -96,6 +99,8 @@ fn builder(client: ClientKind, path: Option<TcpPath>, limits: &HttpLimits) -> h2
         builder
             .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
             .max_local_error_reset_streams(None);
+    } else {
+        builder.max_concurrent_reset_streams(OUTSIDE_REMEMBERED_RESETS);
     }
     builder
 }

@@ -31,7 +31,10 @@ fn replace(path: &Path, contents: impl AsRef<[u8]>) -> anyhow::Result<()> {
 }
 
 fn write_short_lived_root(directory: &Path) -> anyhow::Result<()> {
-    let (mut params, key) = (short_lived()?, KeyPair::generate()?);
+    let (mut params, key) = (
+        short_lived()?,
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+    );
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     replace(&directory.join("root.crt"), params.self_signed(&key)?.pem())?;
@@ -42,7 +45,10 @@ fn shorten_admin_certificate(cluster: &Cluster) -> anyhow::Result<()> {
     let secret = |name: &str| std::fs::read_to_string(cluster.path().join("secrets").join(name));
     let ca_key = KeyPair::from_pem(&secret("peer-ca.key")?)?;
     let issuer = Issuer::from_ca_cert_pem(&secret("peer-ca.crt")?, ca_key)?;
-    let (mut params, key) = (short_lived()?, KeyPair::generate()?);
+    let (mut params, key) = (
+        short_lived()?,
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+    );
     let id = format!("spiffe://{TRUST_DOMAIN}/admin/admin");
     params.subject_alt_names = vec![SanType::URI(id.try_into()?)];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];

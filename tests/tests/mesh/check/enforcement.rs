@@ -91,7 +91,11 @@ async fn a_rule_with_the_wrong_port_and_an_expired_root_are_named() -> anyhow::R
 
     let mut root = rcgen::CertificateParams::new(["db.test".to_owned()])?;
     root.not_after = rcgen::date_time_ymd(2020, 1, 1);
-    let root = root.self_signed(&rcgen::KeyPair::generate()?)?.pem();
+    let root = root
+        .self_signed(&rcgen::KeyPair::generate_for(
+            &rcgen::PKCS_ECDSA_P256_SHA256,
+        )?)?
+        .pem();
     let external = json!({"hosts": ["db.test"], "ports": [{"port": 80, "appProtocol": "http"}]});
     let tls = json!({
         "targetRefs": [{"group": "maille.dev", "kind": "ExternalService", "name": "db"}],

@@ -1,6 +1,7 @@
 //! Certificates as people save and neglect them, and HTTPS during an outage of the controllers.
 
 use std::os::unix::fs::PermissionsExt;
+use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use maille_tests::check::Checker;
@@ -8,7 +9,13 @@ use maille_tests::cluster::Cluster;
 use maille_tests::gateway::{GATEWAY, https_listener};
 use maille_tests::mesh::{HOST, NAMESPACE, object};
 use maille_tests::{client, wait};
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::{ClientConfig, HandshakeKind, RootCertStore};
 use serde_json::json;
+use tokio_rustls::TlsConnector;
 
 use super::fixture::{Fixture, SECRET, TIMEOUT};
 use crate::security::secrets::{files_containing, scalar};
@@ -17,6 +24,7 @@ use crate::security::secrets::{files_containing, scalar};
 async fn the_best_certificate_is_served_and_survives_an_outage() -> anyhow::Result<()> {
     let mut fixture = Fixture::start(Cluster::bootstrap(1).await?, &["one"]).await?;
     check_joined_chain(&fixture).await?;
+    check_key_exchange(&fixture).await?;
     check_broken_listeners_are_reported(&fixture).await?;
     check_a_valid_certificate_is_preferred(&mut fixture).await?;
     check_restart_without_controllers(&mut fixture).await
@@ -43,6 +51,33 @@ async fn check_joined_chain(fixture: &Fixture) -> anyhow::Result<()> {
         .await;
     let error = damaged.err().context("a damaged chain was accepted")?;
     ensure!(format!("{error:#}").contains("BEGIN and END"), "{error:#}");
+    Ok(())
+}
+
+async fn check_key_exchange(fixture: &Fixture) -> anyhow::Result<()> {
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_slice(
+        fixture.authority.pem().as_bytes(),
+    )?)?;
+    for groups in [
+        vec![X25519MLKEM768, X25519, SECP384R1],
+        vec![X25519, SECP256R1, SECP384R1],
+        vec![SECP256R1, SECP384R1],
+        vec![SECP384R1],
+    ] {
+        let first = groups[0].name();
+        let mut provider = default_provider();
+        provider.kx_groups = groups;
+        let config = ClientConfig::builder_with_provider(provider.into())
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots.clone())
+            .with_no_client_auth();
+        let tcp = fixture.https.open_tcp().await?;
+        let connector = TlsConnector::from(Arc::new(config));
+        let stream = connector.connect(HOST.try_into()?, tcp).await?;
+        let kind = stream.get_ref().1.handshake_kind();
+        ensure!(kind == Some(HandshakeKind::Full), "{first:?}: {kind:?}");
+    }
     Ok(())
 }
 

@@ -85,6 +85,14 @@ fn header_cases() -> Vec<Case> {
             expected: &[("got.x-a", "new"), ("got.x-b", "made"), ("got.x-c", "kept")],
         },
         Case {
+            name: "outside-ascii",
+            rule: filters(json!([response_headers(
+                json!({"set": [header("x-a", "Zoë")]})
+            )])),
+            request: "GET /",
+            expected: &[("got.x-a", "Zoë")],
+        },
+        Case {
             name: "response-add",
             rule: filters(json!([response_headers(
                 json!({"add": [header("x-a", "new")]})

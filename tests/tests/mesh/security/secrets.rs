@@ -93,7 +93,7 @@ fn file_contains(path: &Path, secrets: &[&[u8]]) -> anyhow::Result<bool> {
 
 /// Writes a root certificate and key outside the cluster's directory. Returns the key's scalar.
 pub(super) fn write_root(directory: &Path) -> anyhow::Result<Vec<u8>> {
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut parameters = rcgen::CertificateParams::new(Vec::new())?;
     parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     parameters.key_usages = vec![
@@ -203,8 +203,8 @@ async fn no_file_contains_the_root_key_or_the_data_key() -> anyhow::Result<()> {
     ensure!(saved.code == Some(0), "{saved:?}");
     cluster.converged().await?;
     // Include whatever a crash leaves behind in the scan.
-    for index in 0..3 {
-        let mut process = cluster.controllers[index]
+    for controller in &mut cluster.controllers {
+        let mut process = controller
             .process
             .take()
             .context("the controller is not running")?;

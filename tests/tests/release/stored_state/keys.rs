@@ -83,7 +83,7 @@ impl Recording {
 fn trusting(root: &str) -> anyhow::Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(root.as_bytes())?)?;
-    let builder = ClientConfig::builder().with_root_certificates(roots);
+    let builder = maille_tests::tls_config::client_builder()?.with_root_certificates(roots);
     Ok(builder.with_no_client_auth())
 }
 

@@ -49,7 +49,7 @@ fn bypasses_proxy(server: &Uri, exceptions: &str) -> bool {
         _ => 443,
     };
     let port = server.port_u16().unwrap_or(default_port);
-    // The matcher does not support ports, and its `*` matches only names.
+    // The matcher does not support ports or wildcards in names.
     let mut entries = vec!["localhost", "127.0.0.0/8", "::1"];
     for entry in exceptions.split(',').map(str::trim) {
         let name = entry.trim_start_matches('*');
@@ -65,7 +65,7 @@ fn bypasses_proxy(server: &Uri, exceptions: &str) -> bool {
         }
     }
     let matcher = Matcher::builder().all("http://proxy").no(entries.join(","));
-    matcher.build().intercept(server).is_none()
+    matcher.build_lossy().intercept(server).is_none()
 }
 
 #[cfg(test)]

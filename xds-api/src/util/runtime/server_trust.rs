@@ -161,7 +161,7 @@ mod tests {
         params.not_after = date_time_ymd(expires, 1, 1);
         let subject = &mut params.distinguished_name;
         subject.push(DnType::CommonName, "api.example");
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         params.self_signed(&key).unwrap().into()
     }
 

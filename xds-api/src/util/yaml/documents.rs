@@ -78,13 +78,13 @@ impl Documents<'_> {
     fn try_next(&mut self) -> Result<Option<Document>, Error> {
         while let Some(events) = &mut self.events {
             match events.next_event()?.event {
-                Event::DocumentStart(..) => {
+                Event::DocumentStart { .. } => {
                     let document = Loader::new(events, self.budget).document()?;
                     if !document.root.is_null() {
                         return Ok(Some(document));
                     }
                 }
-                Event::StreamEnd => self.events = events.next_segment(),
+                Event::StreamEnd { .. } => self.events = events.next_segment(),
                 _ => {}
             }
         }

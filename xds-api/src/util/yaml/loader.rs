@@ -63,26 +63,32 @@ impl<'a, 'text> Loader<'a, 'text> {
         self.charge(VALUE_BYTES, position)?;
         let anchor = first.event.anchor_id();
         let (value, style) = match first.event {
-            Event::Scalar(text, style, _, tag) => {
+            Event::Scalar {
+                value: text,
+                style,
+                tag,
+                ..
+            } => {
                 self.charge(text.len(), position)?;
-                // The parser reports an omitted value as `~` or ``, at a neighbouring token.
-                let source = self.events.source(first.bytes.clone().into());
-                if style == ScalarStyle::Plain && matches!(&*text, "" | "~") && source != "~" {
+                // The parser reports an omitted value at a neighbouring token.
+                if style.is_omitted() {
                     start = self.end;
                 } else {
                     self.end = first.bytes.end;
                 }
                 self.scalar(text, style, tag.as_deref(), position)
             }
-            Event::SequenceStart(style, _, tag) => {
+            Event::SequenceStart { style, tag, .. } => {
                 self.check_tag(tag.as_deref(), "seq", position);
                 (self.list(style, depth)?, style_of(style))
             }
-            Event::MappingStart(style, _, tag) => {
+            Event::MappingStart { style, tag, .. } => {
                 self.check_tag(tag.as_deref(), "map", position);
                 (self.map(style, depth)?, style_of(style))
             }
-            Event::Alias(id) => return self.alias(id, first.bytes.into(), position, depth),
+            Event::Alias { anchor_id, .. } => {
+                return self.alias(anchor_id, first.bytes.into(), position, depth);
+            }
             _ => return Err(ErrorKind::Syntax("expected a value".to_owned()).at(position)),
         };
         let node = Node {
@@ -120,7 +126,7 @@ impl<'a, 'text> Loader<'a, 'text> {
                 return (value, Style::Quoted);
             }
             self.unknown_tag.get_or_insert(position);
-        } else if style == ScalarStyle::Plain {
+        } else if style.is_plain() {
             return (scalar::plain(text), Style::Plain);
         }
         (Value::Text(text.into_owned()), Style::Quoted)
@@ -192,7 +198,10 @@ impl<'a, 'text> Loader<'a, 'text> {
     /// Returns the first event of the next item, or `None` at the end of the list or map.
     fn next_item(&mut self, style: StructureStyle) -> Result<Option<LocatedEvent<'text>>, Error> {
         let next = self.events.next_event()?;
-        if !matches!(next.event, Event::SequenceEnd | Event::MappingEnd) {
+        if !matches!(
+            next.event,
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. }
+        ) {
             return Ok(Some(next));
         }
         if style == StructureStyle::Flow {
@@ -208,8 +217,8 @@ impl<'a, 'text> Loader<'a, 'text> {
 
 const fn style_of(style: StructureStyle) -> Style {
     match style {
-        StructureStyle::Block => Style::Block,
         StructureStyle::Flow => Style::Flow,
+        _ => Style::Block,
     }
 }
 

@@ -3,7 +3,7 @@
 use cli_core::traffic::PartyView;
 use cli_core::util::json::ValueExt;
 use cli_core::util::yaml::to_yaml_text;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 use xds_api::maille::v1::{Object, WorkloadSummary};
 use xds_api::network_policy::selects;
@@ -11,7 +11,7 @@ use xds_api::network_policy::selects;
 use super::data::ResourceData;
 use crate::widgets;
 
-pub(super) fn table(resource: &PartyView, data: &ResourceData) -> Markup {
+pub(super) fn table(resource: &PartyView, data: &ResourceData) -> Html {
     let rows = data.policies.iter().filter_map(|object| {
         let mut policy: Value = serde_json::from_str(&object.json).ok()?;
         let (workloads, routes) = (&data.inventory.workloads, &data.route_objects);
@@ -23,7 +23,7 @@ pub(super) fn table(resource: &PartyView, data: &ResourceData) -> Markup {
             td .muted { (object.kind) }
         })
     });
-    let rows: Vec<Markup> = rows.collect();
+    let rows: Vec<Html> = rows.collect();
     widgets::table(
         "Policies",
         ["Name", "Kind"],

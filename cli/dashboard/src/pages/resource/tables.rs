@@ -4,7 +4,7 @@ use cli_core::traffic::{self, Decision, DecisionRow, Figures, PartyView};
 use std::cmp::Reverse;
 use xds_api::enrolment::STEP_LABEL;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use xds_api::maille::v1::{Mesh, MeshEvent, TrafficRow};
 
 use super::data::ResourceData;
@@ -17,7 +17,7 @@ use crate::widgets::{self, FIGURES};
 const NO_TRAFFIC: &str = "No traffic in this window.";
 
 /// Lists requests by operation and route. Each error links to a tap on such requests.
-pub(super) fn routes(location: &Location, rows: &[TrafficRow]) -> Markup {
+pub(super) fn routes(location: &Location, rows: &[TrafficRow]) -> Html {
     let routes = traffic::route_traffic(rows, |flow| {
         Some((flow.operation.clone(), flow.route.clone()))
     });
@@ -51,14 +51,14 @@ pub(super) fn routes(location: &Location, rows: &[TrafficRow]) -> Markup {
     widgets::table("Routes", headings, cells, "No requests in this window.")
 }
 
-pub(super) fn callers(location: &Location, calls: &[Call]) -> Markup {
+pub(super) fn callers(location: &Location, calls: &[Call]) -> Html {
     let page = |call: &Call| location.page_between(&call.client, &location.resource());
     edges(location, "Callers", calls, |call| {
         (&call.client, page(call))
     })
 }
 
-pub(super) fn callees(location: &Location, calls: &[Call]) -> Markup {
+pub(super) fn callees(location: &Location, calls: &[Call]) -> Html {
     edges(location, "Calls to", calls, |call| {
         (call.target(), call.page(location))
     })
@@ -70,7 +70,7 @@ fn edges<'a>(
     title: &str,
     calls: &'a [Call],
     peer: impl Fn(&'a Call) -> (&'a PartyView, Option<Location>),
-) -> Markup {
+) -> Html {
     let mut calls: Vec<&Call> = calls.iter().collect();
     calls.sort_by_key(|call| Reverse(Health::of(&call.figures)));
     let cells = calls.into_iter().map(|call| {
@@ -90,7 +90,7 @@ fn edges<'a>(
 }
 
 /// Lists the requests by status. Each links to a tap on such requests.
-pub(super) fn statuses(location: &Location, total: &Figures) -> Markup {
+pub(super) fn statuses(location: &Location, total: &Figures) -> Html {
     let statuses: Vec<_> = total.statuses().collect();
     let sum = statuses
         .iter()
@@ -111,7 +111,7 @@ pub(super) fn statuses(location: &Location, total: &Figures) -> Markup {
 }
 
 /// Lists the changes that the charts mark, the latest first.
-pub(super) fn changes(events: &[&MeshEvent]) -> Markup {
+pub(super) fn changes(events: &[&MeshEvent]) -> Html {
     let cells = events
         .iter()
         .rev()
@@ -124,7 +124,7 @@ pub(super) fn changes(events: &[&MeshEvent]) -> Markup {
     )
 }
 
-pub(super) fn decisions(location: &Location, decisions: &[DecisionRow]) -> Markup {
+pub(super) fn decisions(location: &Location, decisions: &[DecisionRow]) -> Html {
     let cells = decisions.iter().map(|row| {
         let health = match row.decision {
             Decision::Denied => Health::Denied,
@@ -149,7 +149,7 @@ pub(super) fn decisions(location: &Location, decisions: &[DecisionRow]) -> Marku
     )
 }
 
-pub(super) fn endpoints(location: &Location, data: &ResourceData) -> Markup {
+pub(super) fn endpoints(location: &Location, data: &ResourceData) -> Html {
     let by_pod = traffic::group(&data.by_pod.rows, |flow| {
         Some(PartyView::of(flow.server.as_ref()))
     });

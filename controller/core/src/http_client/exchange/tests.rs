@@ -66,7 +66,10 @@ impl Fixture {
     async fn get(&self, scheme: &str) -> RequestResult {
         let url = format!("{scheme}://{}/keys", self.server.local_addr().unwrap());
         let matcher = Matcher::builder().all(format!("http://ann:pw@{}", self.proxy));
-        let proxy = matcher.build().intercept(&url.parse().unwrap()).unwrap();
+        let proxy = matcher
+            .build_lossy()
+            .intercept(&url.parse().unwrap())
+            .unwrap();
         let url = KeyUrl::parse(&url).unwrap();
         let request = Request::default();
         let result = self.client.send_with(Some(&proxy), &url, request).await;

@@ -87,7 +87,7 @@ impl VaultApi<'_> {
         let mut request = Request::post("/");
         for (name, value) in headers {
             if let Some(value) = value {
-                request = request.header(name, value);
+                request = request.header(name, value.as_bytes());
             }
         }
         let request = request.body(Bytes::from(body.to_string()));

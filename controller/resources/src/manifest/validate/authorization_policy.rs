@@ -268,6 +268,7 @@ mod tests {
         let network = |text: &str| format!("from: [{{notNetworks: ['{text}']}}]");
         check(&network("10.0.0.0/8"), None);
         check(&network("::/0"), None);
+        check(&network("192.168.001.000/24"), None);
         check(&network("10.0.0.1"), Some("is not a CIDR"));
         check(&network("10.0.0.1/8"), Some("use 10.0.0.0/8"));
         check(&network("::ffff:a00:0/104"), Some("IPv4-mapped"));

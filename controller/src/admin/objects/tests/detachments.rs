@@ -33,7 +33,7 @@ async fn a_peering_lists_the_exports_that_it_begins_to_share() {
     let mut root = rcgen::CertificateParams::default();
     root.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let root = root
-        .self_signed(&rcgen::KeyPair::generate().unwrap())
+        .self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
         .unwrap();
     let root = xds_api::runtime::pem::certificate(root.der());
     for (namespace, is_listed) in [("bank", false), ("default", true), ("default", false)] {

@@ -265,7 +265,7 @@ fn evasion_matcher(paths: &[String]) -> StringMatcher {
         .iter()
         .flat_map(|path| path.trim_end_matches('*').bytes());
     // Some applications treat a backslash as a slash.
-    let chars = configured.chain([b'\\']);
+    let chars = configured.chain(*b"\\");
     let codes: BTreeSet<String> = chars
         .filter(|byte| !byte.is_ascii_alphanumeric())
         .map(|byte| format!("{byte:02x}"))

@@ -32,7 +32,7 @@ const SCHEMES: [SignatureScheme; 10] = [
 ];
 
 static CONFIG: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
-    let mut provider = rustls::crypto::aws_lc_rs::default_provider();
+    let mut provider = xds_api::runtime::crypto::provider();
     provider.kx_groups.push(&P521);
     let mut config = ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()

@@ -29,6 +29,15 @@ fn pod_config_round_trips() {
 }
 
 #[test]
+fn a_header_of_a_probe_may_have_text_outside_ascii() {
+    let text = format!(
+        "{POD}- {{kind: startup, container: web, http: {{port: 80, headers: {{a: Zoë}}}}}}"
+    );
+    let config: ProxyConfig = text.parse().unwrap();
+    assert!(config.to_yaml().contains("a: Zoë"));
+}
+
+#[test]
 fn public_settings_omit_the_secrets_of_hooks() {
     let secret = xds_api::hooks::new_secret();
     let http = format!("{{port: 8080, headers: {{authorization: '{secret}'}}}}");

@@ -186,12 +186,6 @@ impl Equivalent<FlowKey> for FlowKey<&str> {
     }
 }
 
-impl From<&FlowKey<&str>> for FlowKey {
-    fn from(key: &FlowKey<&str>) -> Self {
-        key.convert()
-    }
-}
-
 pub(super) fn to_proto((key, stats): (FlowKey, api::TrafficStats)) -> api::ObservedFlow {
     let key = key.convert::<&str>();
     api::ObservedFlow {

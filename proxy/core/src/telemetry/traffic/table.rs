@@ -4,7 +4,7 @@ use super::flow::FlowKey;
 use super::open::OpenTraffic;
 use crate::telemetry::metrics::{Direction, ServiceActivity};
 use crate::telemetry::record::{InFlight, Outcome, Record, RecordKind};
-use hashbrown::HashMap;
+use hashbrown::hash_map::{EntryRef, HashMap};
 use std::sync::{Arc, Weak};
 use tokio::time::Instant;
 use xds_api::maille::v1::TrafficStats;
@@ -142,7 +142,10 @@ impl FlowTable {
                 key.drop_names();
             }
         }
-        self.flows.entry_ref(&key).or_default()
+        match self.flows.entry_ref(&key) {
+            EntryRef::Occupied(entry) => entry.into_mut(),
+            EntryRef::Vacant(entry) => entry.insert_with_key(key.convert(), FlowCounts::default()),
+        }
     }
 }
 

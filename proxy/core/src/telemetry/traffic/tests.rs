@@ -25,7 +25,7 @@ fn request_metrics() -> Arc<RequestMetrics> {
 fn request(monitor: &TrafficMonitor, identity: &str, target: &str, status: u16) {
     let metrics = request_metrics();
     let mut record = Record::new(Direction::Inbound, RecordKind::Http, "shop/api:80".into());
-    record.client.identity = Some(identity.into()).filter(|_| !identity.is_empty());
+    record.client.identity = (!identity.is_empty()).then(|| identity.into());
     record.status = StatusCode::from_u16(status).ok();
     record.reason = (status == 403).then_some(EndReason::Failed(DENIED));
     let request = Request::get(target).header("authorization", "s3cret");

@@ -37,7 +37,9 @@ impl ClientRequests {
             .and_modify(|open| *open += 1)
             .or_insert(1);
         let requests = self.clone();
-        Some(RequestPermit { requests, key }).filter(|_| open <= limit.max_requests)
+        // A refused request drops its permit, which corrects the count.
+        let permit = RequestPermit { requests, key };
+        (open <= limit.max_requests).then_some(permit)
     }
 }
 

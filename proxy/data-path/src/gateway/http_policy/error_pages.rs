@@ -62,7 +62,7 @@ impl<'a> PageRequest<'a> {
         let mut headers: HeaderMap = COPIED.into_iter().filter_map(copy).collect();
         headers.extend(head.headers.get(ACCEPT).map(|it| (FORMAT, it.clone())));
         let target = head.uri.path_and_query();
-        let target = target.and_then(|it| HeaderValue::from_str(it.as_str()).ok());
+        let target = target.and_then(|it| HeaderValue::from_bytes(it.as_str().as_bytes()).ok());
         headers.extend(target.map(|it| (ORIGINAL_URI, it)));
         Self {
             pages,

@@ -62,7 +62,7 @@ pub(super) async fn check(cluster: &Kubernetes, namespace: &str) -> anyhow::Resu
 async fn serve() -> anyhow::Result<Value> {
     let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     let key = rustls::pki_types::PrivatePkcs8KeyDer::from(issued.signing_key.serialize_der());
-    let tls = rustls::ServerConfig::builder().with_no_client_auth();
+    let tls = maille_tests::tls_config::server_builder()?.with_no_client_auth();
     let tls = tls.with_single_cert(vec![issued.cert.der().clone()], key.into())?;
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let listener = TcpListener::bind("127.0.0.1:0").await?;

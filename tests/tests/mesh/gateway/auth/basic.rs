@@ -24,7 +24,7 @@ pub(super) fn secret(file: &str) -> String {
 pub(super) fn policy() -> String {
     let spec = json!({
         "targetRef": {"kind": "HTTPRoute", "name": "web"}, "secretRef": {"name": "users"},
-        "realm": "The \"staff\"", "exempt": [{"paths": ["/healthz"]}],
+        "realm": "Zoë's \"staff\"", "exempt": [{"paths": ["/healthz"]}],
     });
     object("BasicAuthPolicy", "staff", &spec)
 }
@@ -78,7 +78,10 @@ pub(super) async fn check_passwords(fixture: &Fixture) -> anyhow::Result<()> {
     }
     check("max:secret", 401).await?;
     let challenge = path.check("GET /", 401).await?.header("www-authenticate");
-    ensure!(challenge == r#"Basic realm="The \"staff\"""#, "{challenge}");
+    ensure!(
+        challenge == r#"Basic realm="Zoë's \"staff\"""#,
+        "{challenge}"
+    );
     path.check("GET /healthz", 200).await?;
     let shown = cluster.cli(&["get", "secrets", "-A", "-o", "yaml"]).await?;
     ensure!(

@@ -21,7 +21,10 @@ pub(super) fn forge_workload(
     let (_, leaf) = x509_parser::parse_x509_certificate(genuine)?;
     let unit = leaf.issuer().iter_organizational_unit().next();
     let mesh = unit.context("the issuer names no mesh")?.as_str()?;
-    let (key, mut params) = (KeyPair::generate()?, CertificateParams::default());
+    let (key, mut params) = (
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+        CertificateParams::default(),
+    );
     params
         .distinguished_name
         .push(DnType::OrganizationalUnitName, mesh);
@@ -42,7 +45,10 @@ fn sign(
     intermediate: Option<Certificate>,
     uri: &str,
 ) -> anyhow::Result<TestIdentity> {
-    let (key, mut params) = (KeyPair::generate()?, CertificateParams::default());
+    let (key, mut params) = (
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+        CertificateParams::default(),
+    );
     params
         .distinguished_name
         .push(DnType::CommonName, "shop/intruder");

@@ -67,7 +67,10 @@ async fn accepts(server: SocketAddr, alpn: &[u8], client: &TestIdentity) -> anyh
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_needs_a_leaf_with_one_workload_id() -> anyhow::Result<()> {
-    let (mut root, key) = (CertificateParams::default(), KeyPair::generate()?);
+    let (mut root, key) = (
+        CertificateParams::default(),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+    );
     root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     root.key_usages = vec![KeyCertSign, CrlSign];
     let files = tempfile::tempdir()?;
@@ -103,7 +106,10 @@ async fn a_peer_needs_a_leaf_with_one_workload_id() -> anyhow::Result<()> {
         ),
     ] {
         let case = format!("{uris:?}, {usage:?}, CA: {is_ca}");
-        let (mut leaf, key) = (CertificateParams::default(), KeyPair::generate()?);
+        let (mut leaf, key) = (
+            CertificateParams::default(),
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+        );
         leaf.key_usages = vec![DigitalSignature, usage];
         leaf.is_ca = if is_ca {
             IsCa::Ca(BasicConstraints::Unconstrained)
