@@ -4,6 +4,7 @@
 pub(super) mod endpoint_slices;
 mod exposure;
 mod owner;
+pub(super) mod pod_fields;
 pub(super) mod reference_grant;
 pub(super) mod routes;
 pub(super) mod topology;
@@ -193,6 +194,8 @@ pub(super) fn locality(node: &core::Node) -> String {
 
 /// Translates a pod, unless it has terminated. A pod without an address is included only if it has
 /// a sidecar, which may request its config before the kubelet reports the address.
+///
+/// Only the fields of [`pod_fields::PodFields`] are set.
 pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option<Instance> {
     let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
     let has_terminated = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
@@ -340,11 +343,8 @@ mod tests {
             "status": {"phase": "Running", "podIPs": [{"ip": "10.0.0.7"}, {"ip": "fd00::7"}], "conditions": [{"type": "Ready", "status": "True"}]},
         });
         change(&mut object);
-        pod(
-            &serde_json::from_value(object).unwrap(),
-            "test.mesh",
-            "eu/a",
-        )
+        let fields: pod_fields::PodFields = serde_json::from_value(object).unwrap();
+        pod(&fields.into(), "test.mesh", "eu/a")
     }
 
     #[test]

@@ -7,8 +7,8 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use http::StatusCode;
 use k8s_openapi::api::core::v1::Pod;
-use kube::Api;
-use kube::api::{ListParams, ObjectList, WatchEvent as ApiEvent, WatchParams};
+use kube::Client;
+use kube::api::{ListParams, ObjectList, Request, WatchEvent as ApiEvent, WatchParams};
 use tokio::time::{sleep, timeout};
 use tracing::info;
 use xds_api::backoff::Backoff;
@@ -17,8 +17,10 @@ use super::pod_order::PodChange;
 use super::sources::{EventStream, PAGE_SIZE, PodEvent, WatchErrorLog, WatchEvent};
 use crate::client::watch::{WATCH_TIMEOUT_SECS, WatchedKind};
 use crate::translate;
+use crate::translate::pod_fields::PodFields;
 use controller_model::Instance;
 
+const PATH: &str = "/api/v1/pods";
 const PLURAL: &str = WatchedKind::Pods.name();
 /// Endpoints are stale while the watch is down, and a request for it costs little.
 const WATCH_BACKOFF: Backoff =
@@ -31,19 +33,25 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(WATCH_TIMEOUT_SECS as u64 + 5
 /// The API server's own default limit for a request.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
+type PodPage = ObjectList<PodFields>;
+
 #[derive(Debug, thiserror::Error)]
 enum PodSourceError {
     #[error(transparent)]
     Client(#[from] kube::Error),
+    #[error(transparent)]
+    Request(#[from] kube::core::request::Error),
+    #[error("skipped an event that is not a valid pod")]
+    Unreadable,
     #[error("the API server has stopped responding")]
     TimedOut(#[from] tokio::time::error::Elapsed),
     #[error("the API server has sent no numeric resource version")]
     NoVersion,
 }
 
-/// The API of pods, and the settings for translating them.
+/// The API server, and the settings for translating its pods.
 pub(super) struct PodSource {
-    pub(super) api: Api<Pod>,
+    pub(super) client: Client,
     pub(super) trust_domain: String,
     pub(super) linkerd_domain: Option<String>,
 }
@@ -68,13 +76,7 @@ impl PodSource {
     /// Watches the pods forever, starting after `version`.
     pub(super) fn watch(self, version: u64) -> EventStream {
         info!(version, "watching pods from this resource version");
-        let watcher = PodWatcher {
-            source: self,
-            version,
-            connection: Connection::Closed,
-            backoff: WATCH_BACKOFF,
-            error_log: WatchErrorLog::default(),
-        };
+        let watcher = PodWatcher::new(self, version);
         let events = stream::unfold(watcher, |mut watcher| async move {
             let event = watcher.next().await;
             Some((vec![WatchEvent::Pod(event)], watcher))
@@ -94,8 +96,9 @@ impl PodSource {
 
     /// Returns a page with the version of its list. The request names no version, so the API server
     /// responds with the most recent one.
-    async fn page(&self, params: ListParams) -> Result<(u64, ObjectList<Pod>), PodSourceError> {
-        let page = timeout(PAGE_TIMEOUT, self.api.list(&params)).await??;
+    async fn page(&self, params: ListParams) -> Result<(u64, PodPage), PodSourceError> {
+        let request = Request::new(PATH).list(&params)?;
+        let page: PodPage = timeout(PAGE_TIMEOUT, self.client.request(request)).await??;
         let version = parse_version(page.metadata.resource_version.as_deref())?;
         Ok((version, page))
     }
@@ -142,8 +145,8 @@ impl PodLister {
         let mut params = ListParams::default().limit(PAGE_SIZE);
         params.continue_token = token;
         let (version, page) = self.source.page(params).await?;
-        let pods = page.items.iter();
-        let pods = pods.filter_map(|pod| self.source.translate(pod));
+        let pods = page.items.into_iter();
+        let pods = pods.filter_map(|pod| self.source.translate(&pod.into()));
         let mut events = Vec::from_iter(pods.map(|pod| PodEvent::Listed { version, pod }));
         match page.metadata.continue_ {
             Some(token) if !token.is_empty() => self.step = ListStep::Request(Some(token)),
@@ -159,7 +162,7 @@ impl PodLister {
 /// The state of a watch's request.
 enum Connection {
     Closed,
-    Open(BoxStream<'static, kube::Result<ApiEvent<Pod>>>),
+    Open(BoxStream<'static, kube::Result<ApiEvent<PodFields>>>),
     /// The API server no longer has the events after the watch's version.
     Expired,
 }
@@ -168,12 +171,25 @@ struct PodWatcher {
     source: PodSource,
     /// The version of the last event or bookmark.
     version: u64,
+    /// The version at which the watch last continued after an expired one.
+    skipped_to: Option<u64>,
     connection: Connection,
     backoff: Backoff,
     error_log: WatchErrorLog,
 }
 
 impl PodWatcher {
+    fn new(source: PodSource, version: u64) -> Self {
+        Self {
+            source,
+            version,
+            skipped_to: None,
+            connection: Connection::Closed,
+            backoff: WATCH_BACKOFF,
+            error_log: WatchErrorLog::default(),
+        }
+    }
+
     async fn next(&mut self) -> PodEvent {
         loop {
             match self.step().await {
@@ -188,11 +204,13 @@ impl PodWatcher {
                         "the API server has no events since this resource version; watching pods from the current one, and listing them again"
                     );
                     self.connection = Connection::Expired;
+                    // This is the first response after an outage, unless the server always sends it.
+                    if self.skipped_to != Some(self.version) {
+                        self.backoff.reset();
+                    }
                 }
                 // A new request would only deliver the unreadable event again.
-                Err(PodSourceError::Client(error @ kube::Error::SerdeError(_)))
-                    if matches!(self.connection, Connection::Open(_)) =>
-                {
+                Err(error @ PodSourceError::Unreadable) => {
                     self.error_log.on_error(PLURAL, &error);
                     continue;
                 }
@@ -212,13 +230,16 @@ impl PodWatcher {
         match &mut self.connection {
             Connection::Closed => {
                 let params = WatchParams::default().timeout(WATCH_TIMEOUT_SECS);
-                let version = self.version.to_string();
-                let events = self.source.api.watch(&params, &version).await?;
+                let request = Request::new(PATH).watch(&params, &self.version.to_string())?;
+                let events = self.source.client.request_events(request).await?;
                 self.connection = Connection::Open(events.boxed());
                 Ok(None)
             }
             Connection::Open(events) => {
                 let event = match timeout(IDLE_TIMEOUT, events.next()).await? {
+                    Some(Err(error)) if is_unreadable(&error) => {
+                        return Err(PodSourceError::Unreadable);
+                    }
                     Some(event) => self.convert(event?)?,
                     None => {
                         self.connection = Connection::Closed;
@@ -232,18 +253,20 @@ impl PodWatcher {
             // A watch without a version would first send every pod.
             Connection::Expired => {
                 (self.version, _) = self.source.page(ListParams::default().limit(1)).await?;
+                self.skipped_to = Some(self.version);
                 self.connection = Connection::Closed;
                 Ok(Some(PodEvent::Skipped(self.version)))
             }
         }
     }
 
-    fn convert(&mut self, event: ApiEvent<Pod>) -> Result<Option<PodEvent>, PodSourceError> {
+    fn convert(&mut self, event: ApiEvent<PodFields>) -> Result<Option<PodEvent>, PodSourceError> {
         let (pod, metadata) = match event {
             ApiEvent::Added(pod) | ApiEvent::Modified(pod) => {
+                let pod = Pod::from(pod);
                 (self.source.translate(&pod), pod.metadata)
             }
-            ApiEvent::Deleted(pod) => (None, pod.metadata),
+            ApiEvent::Deleted(pod) => (None, Pod::from(pod).metadata),
             ApiEvent::Bookmark(bookmark) => {
                 self.version = parse_version(Some(&bookmark.metadata.resource_version))?;
                 return Ok(Some(PodEvent::Bookmark(self.version)));
@@ -256,3 +279,16 @@ impl PodWatcher {
         Ok(change.map(PodEvent::Watched))
     }
 }
+
+/// Returns whether a line of a watch could not be parsed. kube takes any other JSON object for a
+/// `Status`, which then has no code.
+fn is_unreadable(error: &kube::Error) -> bool {
+    match error {
+        kube::Error::SerdeError(_) => true,
+        kube::Error::Api(status) => status.code == 0,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,7 +1,6 @@
 //! The part of the sync loop that takes pods from their list and their watch to the pending
 //! changes, in the order that `PodOrder` decides.
 
-use kube::Api;
 use tokio::time::Instant;
 
 use super::SyncSession;
@@ -16,7 +15,7 @@ use controller_model::{Instance, Observe, PodCheckpoint, State};
 impl SyncSession<'_> {
     pub(super) fn pod_source(&self) -> PodSource {
         PodSource {
-            api: Api::all(self.syncer.client.clone()),
+            client: self.syncer.client.clone(),
             trust_domain: self.trust_domain.clone(),
             linkerd_domain: self.syncer.linkerd_domain.clone(),
         }
