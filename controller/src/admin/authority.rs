@@ -72,9 +72,15 @@ impl AuthorityHandler {
     pub(super) async fn issuance_log(
         &self,
         request: IssuanceLogRequest,
-        missing: Option<api::MissingRecords>,
+        missing: impl Future<Output = Option<api::MissingRecords>>,
     ) -> Result<RecordStream, Status> {
-        if let Some(missing) = missing.filter(|it| !it.is_lost && request.from <= it.last) {
+        let consensus = Arc::clone(self.authority.consensus());
+        let state = consensus.read().await?;
+        // Before that read, a controller that has just started may know of no record.
+        if let Some(missing) = missing
+            .await
+            .filter(|it| !it.is_lost && request.from <= it.last)
+        {
             return Err(Status::unavailable(format!(
                 "this controller is still fetching the records up to {}; use another one, or \
                  `maille ca log --from {}`",
@@ -82,8 +88,6 @@ impl AuthorityHandler {
                 missing.last + 1
             )));
         }
-        let consensus = Arc::clone(self.authority.consensus());
-        let state = consensus.read().await?;
         let (sender, receiver) = tokio::sync::mpsc::channel(RECORD_BUFFER);
         self.stage.spawn("issuance log", async move {
             let result = send_records(&consensus, &state, &request, &sender).await;

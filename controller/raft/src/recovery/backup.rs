@@ -63,10 +63,11 @@ impl Raft {
             index: state.log_index(),
         };
         let first_live = state.issuance().first_live();
+        let restored_after = state.issuance().restored_after();
         // Read before the scan, because a refill clears the marker when it adds older records.
         let may_lack_oldest = core.stores.incomplete.is_set();
         let tables = core.stores.tables.clone();
-        let scanning = run_blocking(move || find_archived(&tables, first_live));
+        let scanning = run_blocking(move || find_archived(&tables, first_live, restored_after));
         // The state matters more than the archive, so an unreadable one is omitted.
         let (archived, has_gap) = scanning.await.unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read the issuance archive; the backup omits it");
@@ -116,8 +117,9 @@ impl Backup {
     }
 }
 
-/// Returns the archived records that lead up to `end` without a gap, and whether there are others.
-fn find_archived(tables: &Tables, end: u64) -> io::Result<(Range<u64>, bool)> {
+/// Returns the archived records that lead up to `end` without a gap, and whether records are
+/// missing before them. The gap of a restored backup does not count: its series has those records.
+fn find_archived(tables: &Tables, end: u64, restored_after: u64) -> io::Result<(Range<u64>, bool)> {
     let mut run = end..end;
     let mut found = 0;
     let mut scanned = Ok(());
@@ -132,7 +134,7 @@ fn find_archived(tables: &Tables, end: u64) -> io::Result<(Range<u64>, bool)> {
     if run.end != end {
         run = end..end;
     }
-    let has_gap = run.end - run.start < found;
+    let has_gap = run.end - run.start < found && run.start > restored_after + 1;
     Ok((run, has_gap))
 }
 

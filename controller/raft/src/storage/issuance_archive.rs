@@ -101,10 +101,10 @@ impl Raft {
             if next.start == 1 {
                 confirm_oldest(core).await?;
             }
-            core.archive_gaps.lock().pending = missing;
+            core.archive_gaps.lock().pending = Some(missing);
             return Ok(next.start + contiguous_len(&local) as u64);
         }
-        core.archive_gaps.lock().pending = missing.clone();
+        core.archive_gaps.lock().pending = Some(missing.clone());
         let response = self.fetch_records(core, &missing).await;
         let response = response.map_err(std::io::Error::other)?;
         let fetched = response.records;
@@ -124,7 +124,7 @@ impl Raft {
             confirm_oldest(core).await?;
         }
         let mut gaps = core.archive_gaps.lock();
-        gaps.pending = reached..missing.end;
+        gaps.pending = Some(reached..missing.end);
         if missing.start < found {
             gaps.lost = missing.start..found;
         }

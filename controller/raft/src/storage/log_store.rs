@@ -183,13 +183,13 @@ impl RaftLogStorage<Types> for LogStore {
     }
 }
 
-fn completion() -> (Completion, oneshot::Receiver<Result<(), StoreError>>) {
+pub(super) fn completion() -> (Completion, oneshot::Receiver<Result<(), StoreError>>) {
     let (sender, result) = oneshot::channel();
     // The receiver is gone if Raft has shut down.
     (Box::new(move |outcome| drop(sender.send(outcome))), result)
 }
 
-async fn wait(result: oneshot::Receiver<Result<(), StoreError>>) -> io::Result<()> {
+pub(super) async fn wait(result: oneshot::Receiver<Result<(), StoreError>>) -> io::Result<()> {
     match result.await {
         Ok(outcome) => outcome.map_err(io::Error::from),
         Err(_) => Err(io::Error::other("the log writer has stopped")),

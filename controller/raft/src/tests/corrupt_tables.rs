@@ -1,16 +1,21 @@
-//! Tests for a controller whose tables are corrupt.
+//! Tests for a controller that lacks issuance records, above all because its tables are corrupt.
 #![allow(clippy::unwrap_used)]
 
 use std::fmt::Debug;
+use std::fs::File;
 
 use xds_api::maille::v1::MissingRecords;
+use xds_api::snapshot_file::{SnapshotDecoder, SnapshotEncoder};
 
 use super::issuance_archive::{archived_numbers, expired_certificate};
 use crate::Raft;
+use crate::restore;
+use crate::storage::issuance_gaps::ArchiveGaps;
 use crate::testing::{
     NAMES, TestCluster, compact_often, has_service, retry_until_ok, wait_until, write_service,
     write_until_compacted,
 };
+use controller_model::remove_archived_records;
 
 /// Issues certificates that expired these seconds ago, and removes them from the state and the log.
 async fn archive(raft: &Raft, ages: &[i64]) {
@@ -101,6 +106,12 @@ async fn a_single_controller_reports_its_loss_until_the_records_are_past_retenti
     await_missing(&cluster.raft("c1"), lost_up_to(2)).await;
     assert!(has_service(&cluster.raft("c1").state().borrow(), "kept"));
 
+    // Just after a start, the loss is not known yet, but the log must not pass for complete.
+    let raft = cluster.raft("c1");
+    *raft.core().unwrap().archive_gaps.lock() = ArchiveGaps::default();
+    assert!(raft.missing_records().await.is_some());
+    drop(raft);
+
     cluster.stop("c1", false).await;
     cluster.start("c1").await;
     cluster.wait_ready().await;
@@ -108,4 +119,37 @@ async fn a_single_controller_reports_its_loss_until_the_records_are_past_retenti
 
     archive(&cluster.raft("c1"), &[7_200]).await;
     await_missing(&cluster.raft("c1"), None).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_gap_in_a_restored_older_backup_is_no_loss() {
+    let mut cluster = TestCluster::new(&["c1"]);
+    cluster.configure = Box::new(compact_often);
+    cluster.start("c1").await;
+    cluster.wait_ready().await;
+    archive(&cluster.raft("c1"), &[60, 60, 60]).await;
+    let mut complete = Vec::new();
+    let backup = cluster.raft("c1").backup().await.unwrap();
+    backup.write_to(&mut complete).unwrap();
+    let complete = SnapshotDecoder::new(&complete[..]).unwrap();
+    let file = cluster.path().join("older.snapshot");
+    let mut older = SnapshotEncoder::new(File::create(&file).unwrap(), complete.header()).unwrap();
+    remove_archived_records(complete, 2, |data| older.write(data)).unwrap();
+    older.finish().unwrap();
+
+    let mut restored = TestCluster::new(&["n1"]);
+    let node = &restored.nodes["n1"];
+    restore(&node.directory, &file, &restored.id, &node.address, |_| {
+        Ok(())
+    })
+    .unwrap();
+    restored.start("n1").await;
+    restored.wait_ready().await;
+    let raft = restored.raft("n1");
+    wait_until("the gap to be found", || {
+        (raft.core()?.archive_gaps.lock().lost == (2..4)).then_some(())
+    })
+    .await;
+    assert_eq!(archived_numbers(&raft), [1]);
+    await_missing(&raft, None).await;
 }

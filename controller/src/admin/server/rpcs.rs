@@ -352,7 +352,7 @@ impl Admin for AdminService {
         principal
             .require_in_namespace("", VIEW_CERTIFICATES)
             .await?;
-        let missing = self.cluster.missing_records().await;
+        let missing = self.cluster.missing_records();
         let response = self.authority.issuance_log(request.into_inner(), missing);
         response.await.map(Response::new)
     }

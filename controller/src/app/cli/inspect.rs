@@ -33,6 +33,9 @@ struct SnapshotSummary {
     certificates_issued: u64,
     /// The first of the issuance records that lead up to the last certificate without a gap.
     first_issuance_record: u64,
+    /// The archived records before a gap, which an older backup of a directory can have.
+    #[serde(skip)]
+    records_before_gap: Range<u64>,
     /// Where to find the earlier records, if the file has none of its own archive.
     #[serde(skip)]
     records_note: Option<String>,
@@ -52,7 +55,7 @@ pub(in crate::app) fn inspect(file: &Path, output: Output) -> Result<String, App
     })
 }
 
-/// Describes the issuance records of a snapshot, and where the earlier ones are.
+/// Describes the issuance records of a snapshot, and where the other ones are.
 pub(super) fn describe_records(file: &Path) -> Result<String, AppError> {
     read(file).map(|summary| records_text(&summary))
 }
@@ -65,25 +68,31 @@ fn read(file: &Path) -> Result<SnapshotSummary, AppError> {
     let state = state.map_err(|error| AppError::refused(action, error))?;
     let records = BackupRecords::scan(snapshot.body().map_err(file_error)?, |_| ());
     let records = records.map_err(|error| AppError::refused(action, error))?;
-    Ok(summarize(file, &snapshot, &state, records.consecutive()))
+    Ok(summarize(file, &snapshot, &state, &records))
 }
 
 fn summarize(
     file: &Path,
     snapshot: &SnapshotFile,
     state: &State,
-    records: Range<u64>,
+    records: &BackupRecords,
 ) -> SnapshotSummary {
     let mesh = state.mesh();
     let first_live = state.issuance().first_live();
-    let first_record = if records.end > state.issuance().count() {
-        records.start
+    let consecutive = records.consecutive();
+    let first_record = if consecutive.end > state.issuance().count() {
+        consecutive.start
     } else {
         first_live
     };
+    let records_before_gap = if records.archived.end < first_record {
+        records.archived.clone()
+    } else {
+        0..0
+    };
     let records_note = (first_record == first_live && first_live > 1).then(|| {
         format!(
-            "if `maille snapshot backup` wrote this file, the earlier ones are in the newest \
+            "if `maille snapshot backup` wrote this file, the other ones are in the newest \
              maille-{}-*.snapshot of its directory, or in an older one if the mesh had lost them",
             mesh.incarnation()
         )
@@ -107,6 +116,7 @@ fn summarize(
         tokens: state.tokens().len() as u64,
         certificates_issued: state.issuance().count(),
         first_issuance_record: first_record,
+        records_before_gap,
         records_note,
         sealed_secrets: state.sealed().keys().cloned().collect(),
         key_encryption_key: rekey::committed_kek(state).unwrap_or_default().to_owned(),
@@ -114,13 +124,17 @@ fn summarize(
 }
 
 fn records_text(summary: &SnapshotSummary) -> String {
-    let mut text = if summary.first_issuance_record <= summary.certificates_issued {
-        format!(
-            "{} to {}",
-            summary.first_issuance_record, summary.certificates_issued
-        )
-    } else {
+    let latest = summary.first_issuance_record..summary.certificates_issued + 1;
+    let mut runs = Vec::new();
+    for run in [&summary.records_before_gap, &latest] {
+        if !run.is_empty() {
+            runs.push(format!("{} to {}", run.start, run.end - 1));
+        }
+    }
+    let mut text = if runs.is_empty() {
         "none".to_owned()
+    } else {
+        runs.join(" and ")
     };
     if let Some(note) = &summary.records_note {
         text += &format!("; {note}");

@@ -199,7 +199,7 @@ fn describe_verification(verified: &VerifyOutput) -> String {
     );
     if verified.first > 1 {
         text += &format!(
-            "it starts at record {}: earlier ones were pruned, or were missing from a restored backup\n",
+            "it starts at record {}: earlier ones were pruned, were missing from a restored backup, or are lost if `maille check` says so\n",
             verified.first
         );
     }
