@@ -23,7 +23,7 @@ use controller_core::identity::{TrustProgress, now};
 use controller_k8s::AckSource;
 use controller_model::{Command, State};
 use controller_raft::{Raft, StateRead};
-use controller_xds::{NodeFilter, ResourceHashes};
+use controller_xds::{ConvergedStreams, NodeFilter, ResourceHashes};
 
 /// How long the xDS server may take to catch up with a state. It publishes every 10 ms.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,6 +47,8 @@ pub(crate) struct ClusterClients {
 struct ClusterStreams {
     /// Sorted by node.
     proxies: Vec<Proxy>,
+    /// The local streams that were omitted from `proxies`.
+    converged: ConvergedStreams,
     /// Controllers that did not respond.
     unreachable: Vec<String>,
 }
@@ -66,13 +68,28 @@ impl ClusterClients {
         self.query(&RosterRequest::default()).await
     }
 
-    /// Lists some of the connected clients, and all that should be connected.
-    async fn list(&self, selects: impl Fn(&Proxy) -> bool) -> ProxiesResponse {
+    /// Returns all streams, but may describe only those that have not ACKed a mesh index.
+    async fn split_at(&self, index: u64) -> ClusterStreams {
+        let (local, converged) = self.local.xds.lagging_proxies(index);
+        let streams = self.with_peers(local, &RosterRequest::default()).await;
+        ClusterStreams {
+            converged,
+            ..streams
+        }
+    }
+
+    /// Lists the clients that should be connected, and the connected ones, except for those that
+    /// have ACKed a mesh index.
+    async fn list(&self, acked: Option<u64>) -> ProxiesResponse {
         let state = self.raft.state().borrow().clone();
-        let streams = self.all().await;
+        let streams = match acked {
+            Some(index) => self.split_at(index).await,
+            None => self.all().await,
+        };
         let mut proxies = streams.proxies;
-        let mut absent = convergence::disconnected(state.mesh(), &proxies);
-        proxies.retain(selects);
+        let connected = convergence::clients(&proxies).chain(streams.converged.clients());
+        let mut absent = convergence::disconnected(state.mesh(), connected);
+        proxies.retain(|proxy| !acked.is_some_and(|index| proxy.has_acked(index)));
         let expiries = certificate_expiries(&state, &absent);
         for proxy in &mut absent {
             let expiry = expiries.get(proxy.node.as_str()).copied();
@@ -142,9 +159,14 @@ impl ClusterClients {
     }
 
     async fn query(&self, request: &RosterRequest) -> ClusterStreams {
+        self.with_peers(self.local.proxies(request), request).await
+    }
+
+    /// Adds the requested clients of the other controllers to the local ones.
+    async fn with_peers(&self, local: Vec<Proxy>, request: &RosterRequest) -> ClusterStreams {
         let mut streams = ClusterStreams {
-            proxies: self.local.proxies(request),
-            unreachable: Vec::new(),
+            proxies: local,
+            ..ClusterStreams::default()
         };
         for (controller, response) in peer_queries::proxies(&self.raft, request).await {
             match response {
@@ -180,7 +202,8 @@ impl AckSource for ClusterClients {
         Box::pin(async {
             let mut proxies = self.all().await.proxies;
             let state = self.raft.state().borrow().clone();
-            proxies.extend(convergence::disconnected(state.mesh(), &proxies));
+            let connected = convergence::clients(&proxies);
+            proxies.extend(convergence::disconnected(state.mesh(), connected));
             proxies
         })
     }
@@ -207,11 +230,11 @@ impl TrustProgress for ClusterClients {
 #[async_trait]
 impl ClientsBackend for ClusterClients {
     async fn proxies(&self) -> Result<ProxiesResponse, Status> {
-        Ok(self.list(|_| true).await)
+        Ok(self.list(None).await)
     }
 
     async fn lagging_proxies(&self, index: u64) -> Result<ProxiesResponse, Status> {
-        Ok(self.list(|proxy| !proxy.has_acked(index)).await)
+        Ok(self.list(Some(index)).await)
     }
 
     async fn proxies_of(&self, workloads: BTreeSet<Name>) -> Vec<Proxy> {
@@ -223,7 +246,7 @@ impl ClientsBackend for ClusterClients {
         proxies.extend(convergence::disconnected_among(
             state.mesh(),
             instances,
-            &proxies,
+            convergence::clients(&proxies),
         ));
         proxies
     }
@@ -248,12 +271,18 @@ impl ClientsBackend for ClusterClients {
     ) -> Result<AwaitLiveResponse, Status> {
         let deadline = Instant::now() + timeout;
         loop {
-            let (streams, are_overloaded) = join(self.all(), self.are_overloaded()).await;
+            let are_overloaded = self.are_overloaded().await;
+            let streams = if are_overloaded {
+                self.all().await
+            } else {
+                self.split_at(index).await
+            };
             let state = self.raft.state().borrow().clone();
             let mut response = if are_overloaded {
                 convergence::evaluate_overloaded(&state, streams.proxies, index, &visible, now())
             } else {
-                convergence::evaluate(state.mesh(), streams.proxies, index, &visible)
+                let converged = &streams.converged;
+                convergence::evaluate(state.mesh(), streams.proxies, converged, index, &visible)
             };
             response.silent_controllers = streams.unreachable;
             let rejected = convergence::is_rejected(&response, index);

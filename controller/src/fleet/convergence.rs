@@ -3,25 +3,35 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use foldhash::fast::RandomState;
 use xds_api::maille::v1::{AwaitLiveResponse, Proxy, Subscribers};
 use xds_api::node::{ENVOY_AGENT, GRPC_AGENTS, NATIVE_AGENT};
 
 use controller_core::identity::controller_identity;
 use controller_model::{Health, Instance, Mesh, MeshMode, Name, State};
+use controller_xds::ConvergedStreams;
 
 /// The limit on lagging clients listed in a response.
 const MAX_LISTED: usize = 100;
+
+/// The node and the user agent of a client.
+type Client<'a> = (&'a str, &'a str);
+
+pub(super) fn clients(proxies: &[Proxy]) -> impl Iterator<Item = Client<'_>> + Clone {
+    proxies.iter().map(|proxy| (&*proxy.node, &*proxy.kind))
+}
 
 /// Evaluates the streams of all controllers and the registered workloads. Lists only the clients
 /// that the caller may view.
 pub(super) fn evaluate(
     mesh: &Mesh,
     streams: Vec<Proxy>,
+    converged: &ConvergedStreams,
     index: u64,
     visible: &dyn Fn(&str) -> bool,
 ) -> AwaitLiveResponse {
-    let missing = disconnected(mesh, &streams);
-    summarize(streams, missing, index, visible)
+    let missing = disconnected(mesh, clients(&streams).chain(converged.clients()));
+    summarize(streams, converged, missing, index, visible)
 }
 
 /// Like [`evaluate`], for controllers that reject streams. Every holder of a certificate that is
@@ -34,7 +44,13 @@ pub(super) fn evaluate_overloaded(
     now: i64,
 ) -> AwaitLiveResponse {
     let missing = offline(state, &streams, i64::MAX, now);
-    summarize(streams, missing, index, visible)
+    summarize(
+        streams,
+        &ConvergedStreams::default(),
+        missing,
+        index,
+        visible,
+    )
 }
 
 /// Evaluates convergence on the current roots at `now` (Unix seconds). Offline holders of a valid
@@ -49,12 +65,19 @@ pub(super) fn evaluate_trust(
     let changed = state.mesh().roots().iter().map(|root| root.since).max();
     let mut missing = offline(state, &streams, changed.unwrap_or(i64::MIN), now);
     missing.extend(disconnected_grpc_agents(state.mesh(), &streams));
-    summarize(streams, missing, state.mesh().roots_changed_at(), visible)
+    let index = state.mesh().roots_changed_at();
+    summarize(
+        streams,
+        &ConvergedStreams::default(),
+        missing,
+        index,
+        visible,
+    )
 }
 
 /// Returns the [`disconnected`] workloads, and the other [`certificate_holders`] without a stream.
 fn offline(state: &State, streams: &[Proxy], issued_by: i64, now: i64) -> Vec<Proxy> {
-    let mut offline = disconnected(state.mesh(), streams);
+    let mut offline = disconnected(state.mesh(), clients(streams));
     let holders = certificate_holders(state, streams.iter().chain(&offline), issued_by, now);
     offline.extend(holders);
     offline
@@ -85,23 +108,27 @@ fn disconnected_grpc_agents(mesh: &Mesh, streams: &[Proxy]) -> Vec<Proxy> {
 /// Counts the proxies and lists those that lag. A proxy and its agent count as one.
 fn summarize(
     streams: Vec<Proxy>,
+    converged: &ConvergedStreams,
     missing: Vec<Proxy>,
     index: u64,
     visible: &dyn Fn(&str) -> bool,
 ) -> AwaitLiveResponse {
-    let with_agent = nodes_with_agent(streams.iter().chain(&missing));
-    let is_agent =
-        |client: &Proxy| client.kind == NATIVE_AGENT && with_agent.contains(&client.node);
-    let all = streams.iter().chain(&missing);
-    let clients = all.filter(|client| !is_agent(client)).count();
+    let all = clients(&streams)
+        .chain(clients(&missing))
+        .chain(converged.clients());
+    let with_agent = nodes_with_agent(all.clone());
+    let is_agent = |(node, agent): Client<'_>| agent == NATIVE_AGENT && with_agent.contains(node);
+    let proxies = all.filter(|client| !is_agent(*client)).count();
     let lagging = streams
         .into_iter()
         .filter(|client| !client.has_acked(index));
     let mut behind: Vec<Proxy> = lagging.chain(missing).collect();
-    let listed = nodes_with_agent(behind.iter());
+    let listed = nodes_with_agent(clients(&behind));
     // An agent's own rejection must stay visible, because it ends the wait.
     behind.retain(|client| {
-        !is_agent(client) || !listed.contains(&client.node) || client.has_nacked(index)
+        !is_agent((&client.node, &client.kind))
+            || !listed.contains(&client.node)
+            || client.has_nacked(index)
     });
     let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
     let total = count(behind.len());
@@ -111,7 +138,7 @@ fn summarize(
     laggards.truncate(MAX_LISTED);
     let nacks = unseen.iter().filter(|client| client.has_nacked(index));
     AwaitLiveResponse {
-        clients: count(clients),
+        clients: count(proxies),
         behind: total,
         laggards,
         unseen: count(unseen.len()),
@@ -121,10 +148,10 @@ fn summarize(
 }
 
 /// Returns the nodes of the Envoys and gRPC applications, whose agents have their own streams.
-fn nodes_with_agent<'a>(proxies: impl Iterator<Item = &'a Proxy>) -> BTreeSet<String> {
+fn nodes_with_agent<'a>(clients: impl Iterator<Item = Client<'a>>) -> BTreeSet<String> {
     let foreign =
-        proxies.filter(|client| matches!(agent_family(&client.kind), ENVOY_AGENT | GRPC_AGENTS));
-    foreign.map(|client| client.node.clone()).collect()
+        clients.filter(|(_, agent)| matches!(agent_family(agent), ENVOY_AGENT | GRPC_AGENTS));
+    foreign.map(|(node, _)| node.to_owned()).collect()
 }
 
 /// Returns whether a client has NACKed the index, so that waiting is pointless.
@@ -135,7 +162,10 @@ pub(super) fn is_rejected(response: &AwaitLiveResponse, index: u64) -> bool {
 
 /// Returns the registered workloads whose proxy has no stream at a reachable controller. The stream
 /// of its agent does not count.
-pub(super) fn disconnected(mesh: &Mesh, streams: &[Proxy]) -> Vec<Proxy> {
+pub(super) fn disconnected<'a>(
+    mesh: &Mesh,
+    streams: impl Iterator<Item = Client<'a>>,
+) -> Vec<Proxy> {
     disconnected_among(
         mesh,
         mesh.instances().values().map(|entry| &entry.instance),
@@ -144,14 +174,14 @@ pub(super) fn disconnected(mesh: &Mesh, streams: &[Proxy]) -> Vec<Proxy> {
 }
 
 /// Like [`disconnected`], for only some instances.
-pub(super) fn disconnected_among<'a>(
+pub(super) fn disconnected_among<'a, 'b>(
     mesh: &Mesh,
     instances: impl Iterator<Item = &'a Instance>,
-    streams: &[Proxy],
+    streams: impl Iterator<Item = Client<'b>>,
 ) -> Vec<Proxy> {
-    let connected: HashSet<_> = streams
-        .iter()
-        .map(|client| (client.node.split_once('/'), agent_family(&client.kind)))
+    // The default hasher would take most of the time of a `maille describe`.
+    let connected: HashSet<_, RandomState> = streams
+        .map(|(node, agent)| (node.split_once('/'), agent_family(agent)))
         .collect();
     let is_connected = |instance: &Instance| {
         let node = (&*instance.name.namespace, &*instance.name.name);
@@ -290,7 +320,13 @@ mod tests {
         log.run(Command::Register(instance("web-1", 1)))
             .into_result()
             .unwrap();
-        let response = evaluate(log.state.mesh(), streams, 9, &|_| true);
+        let response = evaluate(
+            log.state.mesh(),
+            streams,
+            &ConvergedStreams::default(),
+            9,
+            &|_| true,
+        );
         assert_eq!((response.unseen, response.unseen_refusals), (0, 0));
         let names = response
             .laggards
@@ -345,7 +381,13 @@ mod tests {
                 ..stream("x/y", envoy, "")
             };
             let streams = vec![stream("x/y", agent, ""), envoy];
-            let response = summarize(streams, Vec::new(), 9, &|_| true);
+            let response = summarize(
+                streams,
+                &ConvergedStreams::default(),
+                Vec::new(),
+                9,
+                &|_| true,
+            );
             let kinds: Vec<&str> = response
                 .laggards
                 .iter()
@@ -369,7 +411,13 @@ mod tests {
         streams.extend((0..MAX_LISTED).map(|index| stream(&format!("bank/db-{index}"), 3, "")));
         let check = |streams: &[Proxy]| {
             let visible = |node: &str| node.starts_with("shop/");
-            let response = evaluate(log.state.mesh(), streams.to_vec(), 9, &visible);
+            let response = evaluate(
+                log.state.mesh(),
+                streams.to_vec(),
+                &ConvergedStreams::default(),
+                9,
+                &visible,
+            );
             let names: Vec<String> = response
                 .laggards
                 .iter()
@@ -488,7 +536,7 @@ mod tests {
         let nodes = ["default/envoy-1", "default/grpc-1"];
         let mut streams = nodes.map(|node| stream(node, 9, "")).to_vec();
         let missing = |streams: &[Proxy]| {
-            let missing = disconnected(log.state.mesh(), streams).into_iter();
+            let missing = disconnected(log.state.mesh(), clients(streams)).into_iter();
             missing.map(|client| client.node).collect::<Vec<_>>()
         };
         assert_eq!(missing(&streams), nodes);

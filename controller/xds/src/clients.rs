@@ -123,6 +123,18 @@ impl StreamRecord {
     }
 }
 
+/// The streams that have ACKed a mesh index. They are nearly all, so none is copied.
+#[derive(Debug, Default)]
+pub struct ConvergedStreams(Vec<Arc<StreamRecord>>);
+
+impl ConvergedStreams {
+    /// Returns the node and the user agent of each stream.
+    pub fn clients(&self) -> impl Iterator<Item = (&str, &str)> + Clone {
+        let clients = self.0.iter().map(|record| &record.client);
+        clients.map(|client| (client.node.as_str(), client.agent.as_str()))
+    }
+}
+
 /// All xDS streams of this controller.
 #[derive(Debug)]
 pub(crate) struct ClientRegistry {
@@ -290,6 +302,15 @@ impl ClientRegistry {
         self.describe(&records)
     }
 
+    /// Returns at least the clients that have not ACKed a mesh index, and the other streams.
+    pub(crate) fn lagging_proxies(&self, index: u64) -> (Vec<Proxy>, ConvergedStreams) {
+        let mut records = Vec::from_iter(self.by_node.lock().values().cloned());
+        // A stream that has NACKed an earlier change is listed too, and the caller decides.
+        let lags = |record: &mut Arc<StreamRecord>| self.progress_of(record).clean_through < index;
+        let lagging = Vec::from_iter(records.extract_if(.., lags));
+        (self.describe(&lagging), ConvergedStreams(records))
+    }
+
     /// Returns the clients of some nodes, sorted by node.
     pub(crate) fn proxies_of(&self, nodes: &BTreeSet<String>) -> Vec<Proxy> {
         self.describe(&self.records_of(nodes))
@@ -315,11 +336,17 @@ impl ClientRegistry {
         records.iter().map(|record| self.proxy(record)).collect()
     }
 
-    fn proxy(&self, record: &StreamRecord) -> Proxy {
+    /// Returns a stream's progress, including the changes that it has slept through.
+    fn progress_of<'a>(&self, record: &'a StreamRecord) -> MutexGuard<'a, StreamProgress> {
         let mut progress = record.progress();
         if let Some(position) = self.interests.lock().unaffected_through(record.id) {
             progress.skip_to(position);
         }
+        progress
+    }
+
+    fn proxy(&self, record: &StreamRecord) -> Proxy {
+        let progress = self.progress_of(record);
         let client = &record.client;
         Proxy {
             node: client.node.clone(),

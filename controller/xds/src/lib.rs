@@ -24,6 +24,7 @@ mod key_refresh;
 mod shares;
 mod traffic;
 
+pub use clients::ConvergedStreams;
 pub use gateway_keys::GatewayKeyService;
 pub use invalidation::{Invalidation, InvalidationKey, invalidate};
 pub use key_refresh::KeyRefreshService;

@@ -50,7 +50,7 @@ pub use self::reports::ReportServer;
 pub use self::service::DiscoveryService;
 use self::stream::{STUCK_TIMEOUT, stuck_status};
 use super::cache::{MeshSnapshot, ResourceCache};
-use super::clients::{ClientRegistry, UnhealthyStreams};
+use super::clients::{ClientRegistry, ConvergedStreams, UnhealthyStreams};
 use super::hashes;
 use controller_core::consensus::Consensus;
 use controller_core::util::quota::Quota;
@@ -156,6 +156,11 @@ impl XdsServer {
     /// Returns the clients connected to this controller.
     pub fn proxies(&self) -> Vec<Proxy> {
         self.shared.clients.proxies()
+    }
+
+    /// Returns at least the clients that have not ACKed a mesh index, and the other streams.
+    pub fn lagging_proxies(&self, index: u64) -> (Vec<Proxy>, ConvergedStreams) {
+        self.shared.clients.lagging_proxies(index)
     }
 
     /// Returns this controller's clients of some nodes.
