@@ -64,7 +64,6 @@ async fn compare(rows: &[&(Scope, Row)], estate: Estate) -> anyhow::Result<Vec<S
         "\n{layout}: medians with {} and {} applications, and their ratio",
         estate.size, larger.size
     );
-    // The two take turns, so that a change of the machine's load affects both.
     let mut small = Runner::new(Testbed::start(estate).await?).await?;
     let mut large = Runner::new(Testbed::start(larger).await?).await?;
     report::print_titles();
@@ -86,14 +85,18 @@ async fn compare(rows: &[&(Scope, Row)], estate: Estate) -> anyhow::Result<Vec<S
     Ok(failures)
 }
 
+/// Returns the cost of each run at both sizes. They take turns, so that a change of the machine's
+/// speed affects both.
 async fn measure(
     small: &mut Runner,
     large: &mut Runner,
     row: &Row,
     runs: usize,
 ) -> anyhow::Result<[Vec<Cost>; 2]> {
-    Ok([
-        small.repeat(row, runs).await?,
-        large.repeat(row, runs).await?,
-    ])
+    let mut costs = [Vec::new(), Vec::new()];
+    for _ in 0..runs {
+        costs[0].push(small.measure(row).await?);
+        costs[1].push(large.measure(row).await?);
+    }
+    Ok(costs)
 }

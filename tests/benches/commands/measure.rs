@@ -50,18 +50,14 @@ impl Runner {
         })
     }
 
-    /// Returns the cost of each of `count` runs.
-    pub(crate) async fn repeat(&mut self, row: &Row, count: usize) -> anyhow::Result<Vec<Cost>> {
-        let mut costs = Vec::new();
-        for _ in 0..count {
-            self.runs += 1;
-            let is_hung = row.during == Some(Situation::Hung);
-            self.testbed.is_hung.send_replace(is_hung);
-            let cost = self.run(row).await;
-            self.testbed.is_hung.send_replace(false);
-            costs.push(cost?);
-        }
-        Ok(costs)
+    /// Returns the cost of one run.
+    pub(crate) async fn measure(&mut self, row: &Row) -> anyhow::Result<Cost> {
+        self.runs += 1;
+        let is_hung = row.during == Some(Situation::Hung);
+        self.testbed.is_hung.send_replace(is_hung);
+        let cost = self.run(row).await;
+        self.testbed.is_hung.send_replace(false);
+        cost
     }
 
     async fn run(&mut self, row: &Row) -> anyhow::Result<Cost> {
