@@ -21,7 +21,7 @@ const MARKER_FILE: &str = "incomplete";
 /// With less free space, an error of sled may be due to the full disk, whatever it says.
 const MIN_FREE_BYTES: u64 = 4 << 20;
 
-/// A durable flag on tables that started empty: they may lack records that nobody has pruned.
+/// A durable flag on tables that started empty: they may lack records that were never pruned.
 #[derive(Debug)]
 pub struct IncompleteMarker {
     tables: PathBuf,

@@ -11,7 +11,7 @@ use controller_model::policies::server_policy::{ServerPolicy, ServerSpec};
 /// One pair of the `from` and `to` of an authorization rule, without its ports.
 pub type PortRule = (Source, Operation);
 
-/// What some authorization policies decide for one port, whoever the client is.
+/// What some authorization policies decide for one port, for any client.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RuleSummary {
     has_allow_policy: bool,

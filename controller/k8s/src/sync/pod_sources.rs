@@ -204,7 +204,7 @@ impl PodWatcher {
                         "the API server has no events since this resource version; watching pods from the current one, and listing them again"
                     );
                     self.connection = Connection::Expired;
-                    // This is the first response after an outage, unless the server always sends it.
+                    // Any outage is over. Only a server that always sends this gets a backoff.
                     if self.skipped_to != Some(self.version) {
                         self.backoff.reset();
                     }
