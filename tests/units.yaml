@@ -207,6 +207,8 @@
         - mesh::clients::rollouts::a_change_that_one_envoy_nacks_never_reaches_the_other
         - mesh::clients::rollouts::a_diff_predicts_the_pushes_to_native_envoy_and_grpc_clients
         - mesh::clients::xds_conformance::wildcard
+        - mesh::fleet::agents
+        - mesh::fleet::joining::a_jwt_admits_only_the_group_of_its_rule
     - name: grpc
       tests:
         - mesh::grpc
@@ -214,7 +216,12 @@
         - mesh::hosts::combinations
     - {name: gateway, peers: [node], tests: [mesh::gateway::nginx, mesh::gateway::openid]}
     - {name: frameworks, peers: [django, go-mux, node], tests: [mesh::gateway::frameworks]}
-    - {name: renewals, class: waiting, tests: [mesh::gateway::acme, mesh::security::expired_certificates]}
+    - name: renewals
+      class: waiting
+      tests:
+        - mesh::fleet::joining::a_token_survives_two_root_rotations
+        - mesh::gateway::acme
+        - mesh::security::expired_certificates
     - {name: security, peers: [spiffe], tests: [mesh::security::jwt_native_and_envoy, mesh::security::rotation]}
     - name: telemetry
       peers: [browser]
@@ -259,7 +266,7 @@
     - {name: controllers, tests: [mesh::clients, mesh::clocks, mesh::controllers]}
     - {name: accidents, tests: [mesh::accidents]}
     - {name: gateway, tests: [mesh::gateway]}
-    - {name: hosts, tests: [mesh::hosts, mesh::redirected, mesh::resource_limits, mesh::shared_host]}
+    - {name: hosts, tests: [mesh::fleet, mesh::hosts, mesh::redirected, mesh::resource_limits, mesh::shared_host]}
     - {name: peering, tests: [mesh::peering]}
     - {name: routing, tests: [mesh::routing]}
     - {name: releases, class: exclusive, tests: [mesh::policies::lifecycle::no_permitted_request_fails_in_a_release]}

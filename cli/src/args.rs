@@ -5,6 +5,7 @@ pub mod envoy;
 pub mod grpc;
 pub mod foreign_commands;
 pub mod groups;
+pub mod hosts;
 pub mod inject;
 pub mod install;
 pub mod line;
@@ -144,8 +145,10 @@ pub enum Command {
     Explain(objects::Explain),
     /// Delete objects, atomically.
     Delete(objects::Delete),
-    /// Manage the one-time join tokens for workloads and controllers.
+    /// Manage the join tokens for workloads and controllers.
     Token(operate::Token),
+    /// Take a host out of its Services, or put it back.
+    Maintenance(hosts::Maintenance),
     /// Inspect, revoke and verify certificates, and rotate the root CA.
     Ca(operate::Ca),
     /// Connect this mesh to others, so that Services can be called and fail over across clusters.
@@ -243,6 +246,11 @@ impl Command {
             Command::Token(operate::Token {
                 action: operate::TokenAction::Create(args),
             }) => Some(&mut args.namespace),
+            Command::Maintenance(hosts::Maintenance {
+                action:
+                    hosts::MaintenanceAction::Start { host, .. }
+                    | hosts::MaintenanceAction::End { host },
+            }) => Some(&mut host.namespace),
             _ => None,
         }
     }

@@ -28,7 +28,7 @@ use crate::args::install::UpgradeAction;
 use crate::args::{Arguments, Command};
 use objects::{apply, delete, describe, diff, explain, get, rollout};
 use observe::{authz, edges, routes, stat, tap, top};
-use operate::{ca, finalize, members, snapshot, status, token};
+use operate::{ca, finalize, maintenance, members, snapshot, status, token};
 
 /// Runs the command.
 ///
@@ -99,6 +99,7 @@ pub async fn run(mut arguments: Arguments) -> Outcome {
         Command::Explain(args) => explain::run(args, &open().await?, printer).await,
         Command::Delete(args) => delete::run(args, &open().await?, printer).await,
         Command::Token(args) => token::run(args, &open().await?, printer).await,
+        Command::Maintenance(args) => maintenance::run(args, &open().await?, printer).await,
         Command::Peering(args) => operate::peering::run(args, &open().await?, printer).await,
         Command::Ca(args) => ca::run(args, open, printer).await,
         Command::Proxies(args) => proxies::run(args, &open().await?, printer).await,

@@ -8,7 +8,7 @@ use cli_core::printer::{eprint, format_time, pluralize};
 use tokio::time::Instant;
 use xds_api::generated::maille::v1 as api;
 
-/// The longest single long poll, so that progress can be printed in between.
+/// The longest single long poll, after which the lagging proxies are printed once.
 const MAX_POLL: Duration = Duration::from_secs(2);
 /// Maximum number of proxies listed in a progress line.
 pub(crate) const MAX_LISTED: usize = 3;
@@ -40,6 +40,10 @@ pub(crate) async fn until_converged(cluster: &Cluster, index: u64, limit: Durati
 /// Prints the result of a successful wait.
 pub(crate) fn report(response: &api::AwaitLiveResponse) {
     warn_unreachable(&response.silent_controllers);
+    if response.silent_hosts > 0 {
+        let hosts = pluralize(response.silent_hosts, "silent host", "silent hosts");
+        eprint(&format!("skipped {hosts}; see `maille get workloads -A`"));
+    }
     eprint(&format!(
         "acknowledged by {} of {}",
         response.clients,
@@ -56,6 +60,7 @@ pub(crate) async fn await_acks(
     let deadline = Instant::now() + limit;
     // A request must return well within `--timeout`.
     let poll_timeout = MAX_POLL.min(cluster.timeout() / 2);
+    let mut has_reported = false;
     loop {
         let remaining = deadline.saturating_duration_since(Instant::now());
         let request = api::AwaitLiveRequest {
@@ -77,6 +82,9 @@ pub(crate) async fn await_acks(
         if Instant::now() >= deadline {
             warn_unreachable(&response.silent_controllers);
             return Err(timed_out(&response, index, limit));
+        }
+        if std::mem::replace(&mut has_reported, true) {
+            continue;
         }
         eprint(&format!(
             "waiting for {} of {}: {}",

@@ -12,6 +12,7 @@ mod cluster;
 mod backends;
 mod usage;
 mod hosts;
+mod maintenance;
 mod finalization;
 mod enforcement;
 mod health;

@@ -32,5 +32,5 @@ pub(crate) use client_keys::ClientKeyFetcher;
 pub(crate) use gateway::KeyBackup;
 pub(crate) use key_refresh::start_key_refresh;
 pub(crate) use reporting::{ReportSources, start_reporting};
-pub(crate) use resolver::{XdsHandle, XdsLookup};
+pub(crate) use resolver::{XdsHandle, XdsLookup, XdsStatus};
 pub(crate) use workload::WorkloadInfo;

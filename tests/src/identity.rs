@@ -106,6 +106,16 @@ pub async fn obtain(
     namespace: &str,
     account: &str,
 ) -> anyhow::Result<TestIdentity> {
+    obtain_for(cluster, namespace, account, account).await
+}
+
+/// Like [`obtain`], for a workload whose name is not its service account's.
+pub async fn obtain_for(
+    cluster: &Cluster,
+    namespace: &str,
+    account: &str,
+    workload: &str,
+) -> anyhow::Result<TestIdentity> {
     let join_token = cluster.token(namespace, account).await?;
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let csr = CertificateParams::default().serialize_request(&key)?;
@@ -114,7 +124,7 @@ pub async fn obtain(
         level: xds_api::node::LEVEL,
         csr: csr.der().to_vec().into(),
         join_token,
-        workload: format!("{namespace}/{account}"),
+        workload: format!("{namespace}/{workload}"),
         ..CertifyRequest::default()
     };
     let response = certify(server, request).await?.context("certifying")?;

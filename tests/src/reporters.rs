@@ -5,6 +5,7 @@ mod graph;
 mod flows;
 
 use std::collections::HashSet;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -23,7 +24,8 @@ use xds_api::node::{NATIVE_AGENT, NodeInfo};
 use xds_api::traffic::WINDOW_SECONDS;
 
 use crate::cluster::Cluster;
-use crate::{identity, wait};
+use crate::identity::{self, TestIdentity};
+use crate::wait;
 use flows::FlowSource;
 pub(crate) use flows::log_normal;
 use graph::{CallGraph, PORT, SyntheticWorkload};
@@ -35,7 +37,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of offsets within the reporting interval, over which the workloads are spread.
 const PHASES: u32 = 10;
 const GENERATION: u64 = 1;
-/// Below the number of instances that one certificate may register at once.
+/// The idle workloads that renew their leases over one connection.
 const WORKLOADS_PER_ACCOUNT: usize = 50;
 
 /// Workloads that each have a Service of their name. Dropping this stops their reports, and lets
@@ -104,16 +106,16 @@ impl SyntheticMesh {
             let caller = identity::obtain(cluster, namespace, &members[0].account).await?;
             let address = cluster.controllers[0].address("xds");
             let channel = identity::channel(caller.tls(b"h2")?, address).await?;
-            try_join_all(members.iter().map(|it| register(channel.clone(), it))).await?;
-            for workload in members {
-                mesh.spawn("lease renewal", renew(channel.clone(), workload.clone()));
+            for host in
+                try_join_all(members.iter().map(|it| JoinedHost::register(cluster, it))).await?
+            {
+                mesh.spawn("lease renewal", renew(channel.clone(), host));
             }
         }
         Ok(mesh)
     }
 
-    /// Registers the workloads over one connection for each identity. Returns each workload's index
-    /// and connection.
+    /// Registers the workloads. Returns each workload's index, and the connection of its identity.
     async fn register_all(
         &mut self,
         cluster: &Cluster,
@@ -126,11 +128,10 @@ impl SyntheticMesh {
             let channel = identity::channel(caller.tls(b"h2")?, address).await?;
             let registering = members
                 .iter()
-                .map(|index| register(channel.clone(), &graph.workloads[*index]));
-            try_join_all(registering).await?;
-            for index in members {
-                let workload = graph.workloads[index].clone();
-                self.spawn("lease renewal", renew(channel.clone(), workload));
+                .map(|index| JoinedHost::register(cluster, &graph.workloads[*index]));
+            let hosts = try_join_all(registering).await?;
+            for (index, host) in members.into_iter().zip(hosts) {
+                self.spawn("lease renewal", renew(channel.clone(), host));
                 channels.push((index, channel.clone()));
             }
         }
@@ -161,7 +162,34 @@ spec: {{selector: {{app: {name}}}, ports: [{{port: 80, targetPort: {PORT}, appPr
     )
 }
 
-async fn register(channel: Channel, workload: &SyntheticWorkload) -> anyhow::Result<()> {
+/// A workload with the certificate that lets it register its name.
+struct JoinedHost {
+    workload: SyntheticWorkload,
+    identity: TestIdentity,
+    controller: SocketAddr,
+}
+
+impl JoinedHost {
+    async fn register(cluster: &Cluster, workload: &SyntheticWorkload) -> anyhow::Result<Self> {
+        let joining = identity::obtain_for(
+            cluster,
+            &workload.namespace,
+            &workload.account,
+            &workload.name,
+        );
+        let host = Self {
+            identity: joining.await?,
+            workload: workload.clone(),
+            controller: cluster.controllers[0].address("xds"),
+        };
+        register(&host).await?;
+        Ok(host)
+    }
+}
+
+async fn register(host: &JoinedHost) -> anyhow::Result<()> {
+    let workload = &host.workload;
+    let channel = identity::channel(host.identity.tls(b"h2")?, host.controller).await?;
     let port = api::InstancePort {
         name: "http".to_owned(),
         port: PORT,
@@ -190,8 +218,9 @@ async fn register(channel: Channel, workload: &SyntheticWorkload) -> anyhow::Res
 }
 
 /// Renews a lease forever, and registers again if it has expired.
-async fn renew(channel: Channel, workload: SyntheticWorkload) -> anyhow::Result<()> {
-    let mut client = RegistrationClient::new(channel.clone());
+async fn renew(channel: Channel, host: JoinedHost) -> anyhow::Result<()> {
+    let workload = &host.workload;
+    let mut client = RegistrationClient::new(channel);
     loop {
         tokio::time::sleep(RENEW_INTERVAL).await;
         let request = api::RenewRequest {
@@ -201,7 +230,7 @@ async fn renew(channel: Channel, workload: SyntheticWorkload) -> anyhow::Result<
         };
         let renewed = client.renew(request).await;
         if renewed.is_err_and(|status| status.code() == Code::NotFound) {
-            register(channel.clone(), &workload).await?;
+            register(&host).await?;
         }
     }
 }

@@ -35,7 +35,7 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: "Configures how clients call a Service: load balancing, retries, timeouts, outlier detection and circuit breaking. Unset fields come from `MeshSettings.spec.defaults`. A policy for one port takes precedence over a policy for all ports."
+        description: "Configures how clients call a Service: load balancing, retries, timeouts, outlier detection and circuit breaking. Unset fields come from `MeshSettings.spec.defaults`. A policy for one port takes precedence over a policy for all ports. With the label `maille.dev/unhealthy-fallback: \"true\"`, opaque connections go to unhealthy hosts while none is healthy, as requests do."
         properties:
           apiVersion:
             type: string
@@ -67,6 +67,9 @@ spec:
                     - maglev
                     type: string
                 type: object
+              closeConnections:
+                description: "Closes open opaque connections when their endpoint is removed from the Service, or becomes unhealthy. An expired lease alone closes none. Default: `false`."
+                type: boolean
               connectTimeout:
                 description: "The timeout for the TCP connection and the handshake, in every attempt. If it is unset, Maille's proxy waits 10s when it has no other endpoint to try. Default: 1s."
                 pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$

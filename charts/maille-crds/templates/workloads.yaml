@@ -60,6 +60,9 @@ spec:
                 items:
                   type: string
                 type: array
+              group:
+                description: "Makes this Workload stand for no single host. Instead, it admits all hosts that have its `serviceAccount` to a Kubernetes namespace, under any names. They keep the labels of their join token. Default: `false`."
+                type: boolean
               locality:
                 description: "The locality of the workload, for locality-aware load balancing. Default: none."
                 type: string

@@ -160,6 +160,7 @@ impl DemoContext {
             lifetime_seconds: 0,
             client: format!("{}-{}", cluster.client_id(), workload.name),
             sequence: 1,
+            terms: None,
         };
         let call = async |mut client: Client| client.create_token(request.clone()).await;
         let context = format!("cannot create a join token for {}", workload.name);

@@ -42,7 +42,15 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ),
     (
         "Administration commands",
-        &["status", "members", "snapshot", "token", "ca", "peering"],
+        &[
+            "status",
+            "members",
+            "snapshot",
+            "token",
+            "maintenance",
+            "ca",
+            "peering",
+        ],
     ),
     (
         "Other commands",

@@ -84,11 +84,11 @@ pub struct Token {
 /// The subcommands of `maille token`.
 #[derive(Debug, Subcommand)]
 pub enum TokenAction {
-    /// Create a single-use join token. Its secret is shown only once.
-    Create(TokenCreate),
+    /// Create a join token. Its secret is shown only once.
+    Create(Box<TokenCreate>),
     /// List join tokens, without their secrets.
     List,
-    /// Revoke an unused join token.
+    /// Revoke a join token, and list the hosts that have joined with it. They stay in the mesh.
     Revoke {
         /// The token's ID, as shown by `maille token list`.
         id: String,
@@ -125,9 +125,12 @@ pub struct TokenCreate {
     /// repeated.
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address, conflicts_with = "controller")]
     pub at: Vec<String>,
-    /// How long the token is valid, such as 10m or 1d. 0 uses the controller's default of one hour.
+    /// How long the token is valid, such as 10m or 1d. 0 uses the default: one hour, or 30 days
+    /// for a reusable token.
     #[arg(long, default_value_t = 0, value_name = "DURATION", value_parser = duration::seconds)]
     pub lifetime: u32,
+    #[command(flatten)]
+    pub terms: super::hosts::JoinTerms,
 }
 
 /// Validates a `host:port`.

@@ -2,6 +2,7 @@
 
 pub(super) mod ca;
 pub(super) mod finalize;
+pub(super) mod maintenance;
 pub(super) mod members;
 pub(super) mod peering;
 pub(super) mod snapshot;

@@ -293,3 +293,8 @@ pub(super) fn upstreams(object: &AnyObject) -> Option<String> {
     };
     (!workload.spec.upstreams.is_empty()).then(|| "spec.upstreams".to_owned())
 }
+
+/// Finds `closeConnections` in a `TrafficPolicy`.
+pub(crate) fn close_connections(object: &AnyObject) -> Option<String> {
+    policy(object, "closeConnections", |spec| spec.close_connections)
+}

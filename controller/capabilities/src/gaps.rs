@@ -254,6 +254,14 @@ pub(super) static GAP_RULES: &[GapRule] = &[
         affects: outbound::must_spare_posts,
     },
     GapRule {
+        label: "`TrafficPolicy.closeConnections`",
+        clients: &[OldProxy],
+        denies: false,
+        consequence: "keep their connections to an endpoint that has left",
+        detect: crate::detect::close_connections,
+        affects: |_, _, _| true,
+    },
+    GapRule {
         label: "`MeshSettings.tracing`: `protocol: http`, `headersFrom`, an `ExternalService`",
         clients: &[Envoy],
         denies: false,
@@ -303,6 +311,10 @@ pub fn may_have_gaps(mesh: &Mesh, kind: Kind) -> bool {
         | Kind::BackendTlsPolicy
         | Kind::RateLimitPolicy => true,
         Kind::ExternalService | Kind::MeshSettings => !mesh.external_services().is_empty(),
+        Kind::TrafficPolicy => {
+            let mut policies = mesh.traffic_policies().values();
+            policies.any(|entry| entry.object.spec.close_connections)
+        }
         _ => false,
     };
     (is_relevant && mesh.count(kind) > 0) || outbound::has_retries(mesh, kind)

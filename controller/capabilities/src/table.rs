@@ -33,7 +33,7 @@ features! {
     Ports {
         label: "`Service`: ports, `targetPort` by number and name, `appProtocol`",
         envoy: Full,
-        grpc: Partial("only ports that can carry HTTP; if a Service has meshed endpoints, its unmeshed endpoints are not used"),
+        grpc: Partial("only ports that can carry HTTP; once a Service has a meshed endpoint that has been healthy, its unmeshed endpoints are not used"),
     }
     HttpMatches {
         label: "`HTTPRoute`: matches on path, method, headers and query",
@@ -276,6 +276,22 @@ features! {
         envoy: Full,
         grpc: Full,
     }
+    ClosedConnections {
+        label: "`TrafficPolicy.closeConnections`",
+        envoy: Ignored("Envoy keeps its connections to an endpoint that has left"),
+        grpc: Ignored("gRPC has no opaque connections, and its calls in flight finish"),
+        detect: detect::close_connections,
+    }
+    UnhealthyFallback {
+        label: "using unhealthy hosts while none is healthy: for requests, and with `maille.dev/unhealthy-fallback` for opaque connections",
+        envoy: Full,
+        grpc: Ignored("calls fail with `UNAVAILABLE`"),
+    }
+    UnmeshedProtocols {
+        label: "converting requests to the `appProtocol` of a `Workload` without a sidecar",
+        envoy: Partial("all endpoints of the port get that HTTP version; if its unmeshed ones differ, all get the client's"),
+        grpc: Ignored("gRPC always uses HTTP/2"),
+    }
     ConnectTimeouts {
         label: "`TrafficPolicy.connectTimeout`",
         envoy: Full,
@@ -498,6 +514,16 @@ features! {
         label: "`maille tap`, `maille top`",
         envoy: Ignored("tap the native sidecar at the other end instead"),
         grpc: Ignored("tap the native sidecar at the other end instead"),
+    }
+    Outages {
+        label: "starting while no controller is reachable",
+        envoy: Partial("the agent serves what Envoy last accepted, unless more than endpoints and trust has changed while Envoy was stopped"),
+        grpc: Partial("as for Envoy, and only for targets that the application has called before"),
+    }
+    Maintenance {
+        label: "`maille maintenance`: waiting for a host's open requests",
+        envoy: Partial("only those from native proxies are known"),
+        grpc: Partial("only those from native proxies are known"),
     }
     Agent {
         label: "DNS, application health checks and registration (provided by the agent for Envoy and gRPC)",

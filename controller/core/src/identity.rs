@@ -11,6 +11,8 @@ mod bootstrap_server;
 mod grant;
 mod refusals;
 mod issue;
+mod join_jwt;
+mod join_terms;
 mod expired;
 mod issuance_writer;
 mod csr;
@@ -40,6 +42,8 @@ pub use external::SigningRequest;
 pub use external_chain::check_trust_domain;
 #[cfg(test)]
 pub(crate) use issue::IssueError;
+pub use join_jwt::fetch_issuer_keys;
+pub use refusals::Refusals;
 pub use root::check_kek;
 pub use rotation::{RootUsage, RotationError, inactive_root};
 pub use seal::Keyring;

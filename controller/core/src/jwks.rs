@@ -10,5 +10,6 @@ mod download;
 mod refresh;
 mod prefetch;
 
+pub(crate) use download::fetch_keys;
 pub use prefetch::prefetch_keys;
 pub use refresh::KeyRefresher;

@@ -8,7 +8,7 @@ pub mod config;
 pub mod consensus;
 pub mod security;
 pub mod http_client;
+pub mod jwks;
 pub mod identity;
 pub mod registration;
-pub mod jwks;
 pub mod traffic;

@@ -271,6 +271,8 @@ pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option
         verified_address: String::new(),
         scope: scope.cloned().unwrap_or_default(),
         name,
+        reported_digest: Vec::new(),
+        silence: None,
     })
 }
 
@@ -316,6 +318,8 @@ fn ports(spec: &core::PodSpec, health: Health, include_unnamed: bool) -> Vec<Ins
             protocol: Protocol::Detect as i32,
             health: health as i32,
             app_address: String::new(),
+            last_failure: String::new(),
+            was_never_healthy: false,
         })
     });
     named.take(MAX_INSTANCE_PORTS).collect()

@@ -1,8 +1,10 @@
 //! Applies proposals: the only place where the state changes. Pure; every branch depends only on
 //! the log.
 
+mod absence;
 mod acme;
 mod cluster;
+mod hosts;
 mod instances;
 mod issuance;
 mod key_sets;
@@ -107,6 +109,9 @@ impl State {
             Command::Register(instance) => self.register(instance),
             Command::ReportHealth(command) => Ok(self.report_health(command)),
             Command::RemoveInstances(command) => Ok(self.remove_instances(command)),
+            Command::MarkSilent(command) => Ok(self.mark_silent(command)),
+            Command::ForgetHosts(command) => Ok(self.forget_hosts(command)),
+            Command::SetMaintenance(command) => self.set_maintenance(command, &author),
             Command::CreateToken(token) => self.create_token(token, &author),
             Command::UseToken(command) => self.use_token_once(command),
             Command::RevokeToken(command) => self.revoke_token(command),

@@ -8,8 +8,9 @@ use prost::Message;
 
 use super::peering::{RedeemInvitation, UpdateLink};
 use super::{
-    Health, Instance, IssuanceRecord, Issuer, Kind, LEVELS, Member, MeshMode, Name, ObjectKey,
-    Observe, Protocol, Revocation, Root, RootPhase, SealedSecret, TokenPurpose, TokenRecord,
+    Health, HostKey, Instance, IssuanceRecord, Issuer, Kind, LEVELS, Member, MeshMode, Name,
+    ObjectKey, Observe, Protocol, Revocation, Root, RootPhase, SealedSecret, Silence, TokenPurpose,
+    TokenRecord,
     codec::{DecodeError, check_enum, decode_strict, expect_version, take, take_u16, take_u32},
     kinds::AccessLog,
     policies::{
@@ -97,6 +98,12 @@ pub enum Command {
     RecordBackup,
     /// Replaces sealed values after a change of the data key.
     Reseal(Reseal),
+    /// Records that the leases of some hosts have expired, without removing them.
+    MarkSilent(MarkSilent),
+    /// Removes the records of hosts whose certificates can no longer be renewed.
+    ForgetHosts(ForgetHosts),
+    /// Begins or ends a host's maintenance.
+    SetMaintenance(SetMaintenance),
 }
 
 /// Initializes the cluster.
@@ -238,6 +245,45 @@ pub struct InstanceRemoval {
     /// The removal applies only to this generation.
     #[prost(uint64, tag = "2")]
     pub generation: u64,
+}
+
+/// Marks hosts as silent. Unknown ones are skipped and counted.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct MarkSilent {
+    #[prost(message, repeated, tag = "1")]
+    pub hosts: Vec<SilentHost>,
+}
+
+/// The silence of one host.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct SilentHost {
+    #[prost(message, required, tag = "1")]
+    pub name: Name,
+    /// The mark applies only to this generation.
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    #[prost(message, required, tag = "3")]
+    pub silence: Silence,
+}
+
+/// Removes the records of hosts.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct ForgetHosts {
+    #[prost(message, repeated, tag = "1")]
+    pub hosts: Vec<HostKey>,
+    /// Precondition: a host's last certificate has expired before this time, in Unix seconds.
+    #[prost(int64, tag = "2")]
+    pub certified_before: i64,
+}
+
+/// Begins or ends a host's maintenance.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct SetMaintenance {
+    #[prost(message, required, tag = "1")]
+    pub name: Name,
+    /// `None` ends it.
+    #[prost(string, optional, tag = "2")]
+    pub reason: Option<String>,
 }
 
 /// Consumes a token.
@@ -408,6 +454,9 @@ impl Command {
             Self::UpdateHandover(payload) => (27, payload.encode_to_vec()),
             Self::RecordBackup => (28, Vec::new()),
             Self::Reseal(payload) => (29, payload.encode_to_vec()),
+            Self::MarkSilent(payload) => (30, payload.encode_to_vec()),
+            Self::ForgetHosts(payload) => (31, payload.encode_to_vec()),
+            Self::SetMaintenance(payload) => (32, payload.encode_to_vec()),
         };
         let mut bytes = BytesMut::with_capacity(payload.len() + 4);
         bytes.put_u16(number);
@@ -419,7 +468,7 @@ impl Command {
     /// Decodes a command. Fails on an unknown command or version, or a malformed payload.
     pub fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
         let number = take_u16(&mut bytes, "a command")?;
-        if !(1..=29).contains(&number) {
+        if !(1..=32).contains(&number) {
             return Err(DecodeError::Unknown {
                 what: "command",
                 number: number.into(),
@@ -459,6 +508,9 @@ impl Command {
             27 => Self::UpdateHandover(decode_strict(bytes, "UpdateHandover")?),
             28 => Self::RecordBackup,
             29 => Self::Reseal(decode_strict(bytes, "Reseal")?),
+            30 => Self::MarkSilent(decode_strict(bytes, "MarkSilent")?),
+            31 => Self::ForgetHosts(decode_strict(bytes, "ForgetHosts")?),
+            32 => Self::SetMaintenance(decode_strict(bytes, "SetMaintenance")?),
             _ => Self::Tick,
         };
         command.check_enums()?;

@@ -43,12 +43,14 @@ pub use policies::index::specs;
 pub use response::{ApplyResult, ObjectOutcome, Rejection, RejectionCode};
 pub(crate) use response::{ObjectProblem, WriteOutcome};
 pub use rollout::Rollout;
+pub use security::host_record::{HostKey, HostRecord};
 pub use security::issuance::IssuanceRecord;
 pub use security::revocation::Revocation;
 pub(crate) use security::revocation::Revocations;
 pub use security::root_request::{RootRequest, SetRootRequest};
 pub use security::token::{InvalidToken, TokenPurpose, TokenRecord};
 pub use security::trust::{Issuer, Root, RootPhase, Rotations, SealedSecret};
+pub use services::absence::{Maintenance, Silence};
 pub use services::endpoint::ServiceEndpoint;
 pub use services::instance::{
     EnvoyListeners, Health, HostPort, Instance, InstancePort, MeshMode, Owner, Protocol,

@@ -13,7 +13,8 @@ use imbl::{OrdMap, OrdSet};
 
 use super::peering::{ImportTable, PeeringLink, RemovedPeering};
 use super::{
-    AnyObject, Instance, Kind, MeshMode, Name, ObjectKey, Revocations, Root, RootPhase,
+    AnyObject, Instance, Kind, Maintenance, MeshMode, Name, ObjectKey, Revocations, Root,
+    RootPhase,
     attachment::AttachmentIndex,
     gateway::GatewayIndex,
     kinds::{
@@ -91,6 +92,7 @@ pub struct Mesh {
     pub(super) instances: OrdMap<Name, Arc<InstanceEntry>>,
     /// The `Workload`s whose sidecar is no longer registered.
     pub(super) stopped_hosts: OrdSet<Name>,
+    pub(super) maintenance: OrdMap<Name, Arc<Maintenance>>,
     pub(super) vips: OrdMap<Name, Vip>,
     /// Derived from `vips`.
     pub(super) vip_owners: OrdMap<IpAddr, Name>,
@@ -267,6 +269,13 @@ impl Mesh {
             || workload.is_some_and(|entry| entry.object.spec.service_account.is_some())
     }
 
+    /// Whether a `Workload` admits all hosts of a service account, under any names.
+    pub fn accepts_group(&self, namespace: &str, account: &str) -> bool {
+        let mut specs =
+            crate::in_namespace(self.workloads(), namespace).map(|(_, it)| &it.object.spec);
+        specs.any(|spec| spec.group && spec.service_account.as_deref() == Some(account))
+    }
+
     /// Returns the namespaces that Kubernetes manages.
     pub const fn k8s_namespaces(&self) -> &OrdSet<String> {
         &self.k8s_namespaces
@@ -329,6 +338,9 @@ impl Mesh {
             self.carry_keys(&key.name, None);
         } else if key.kind() == Kind::Workload {
             self.stopped_hosts.remove(&key.name);
+            if !self.instances.contains_key(&key.name) {
+                self.maintenance.remove(&key.name);
+            }
         }
         self.end_assignments(key, None);
         self.write(key, |tables| tables.remove(key))

@@ -1,5 +1,6 @@
 //! The endpoints and addresses of Services.
 
+pub(crate) mod absence;
 pub mod endpoint;
 pub(crate) mod exposure;
 mod host_local;

@@ -15,8 +15,8 @@ use prost::Message;
 use super::mesh::StoredObject;
 use super::peering::{ImportRow, PeeringLink, RemovedPeering};
 use super::{
-    AnyObject, ApplyResult, IssuanceRecord, Issuer, Kind, LEVELS, Member, Mesh, ObjectKey,
-    Revocation, RootPhase, SealedSecret, State, TokenPurpose, TokenRecord,
+    AnyObject, ApplyResult, IssuanceRecord, Issuer, Kind, LEVELS, Maintenance, Member, Mesh,
+    ObjectKey, Revocation, RootPhase, SealedSecret, State, TokenPurpose, TokenRecord,
     codec::{DecodeError, check_enum, decode_strict, expect_version},
     command::{check_handover, check_instance_enums},
     policies::key_sets::KeySet,
@@ -65,6 +65,10 @@ mod table {
     pub(super) const ARCHIVED_RECORD: u16 = 24;
     /// From feature level 6.
     pub(super) const STOPPED_HOST: u16 = 25;
+    /// From feature level 6.
+    pub(super) const MAINTENANCE: u16 = 26;
+    /// From feature level 6.
+    pub(super) const HOST: u16 = 27;
     pub(super) const END: u16 = 0xffff;
 }
 
@@ -192,6 +196,12 @@ impl State {
                 let name = decode_strict(payload, "a stopped host")?;
                 self.mesh.stopped_hosts.insert(name);
             }
+            table::MAINTENANCE => {
+                let row: Maintenance = decode_strict(payload, "a host's maintenance")?;
+                let maintenance = &mut self.mesh.maintenance;
+                maintenance.insert(row.name.clone(), Arc::new(row));
+            }
+            table::HOST => self.put_host(decode_strict(payload, "a host")?),
             table::STATE => self.load_state(decode_strict(payload, "the state's header")?),
             table::QUARANTINED_VIP => {
                 let row: QuarantinedVipRow = decode_strict(payload, "a released virtual IP")?;
@@ -435,6 +445,7 @@ fn mesh_rows(mesh: &Mesh) -> impl Iterator<Item = EncodedRow> + '_ {
         .chain(vips.map(|vip| row(table::VIP, &vip)))
         .chain(instances.map(|instance| row(table::INSTANCE, &instance)))
         .chain(stopped_hosts.map(|name| row(table::STOPPED_HOST, name)))
+        .chain(rows_of(table::MAINTENANCE, &mesh.maintenance))
         .chain(rows_of(table::REVOCATION, &mesh.revocations))
         .chain(rows_of(table::KEY_SET, &mesh.key_sets))
         .chain(acme.map(|entry| row(table::ACME_RECORD, &entry.record)))
@@ -491,6 +502,7 @@ fn state_rows(state: &State) -> impl Iterator<Item = EncodedRow> + '_ {
         .chain(quarantined.map(|vip| row(table::QUARANTINED_VIP, &vip)))
         .chain(former.map(|vip| row(table::FORMER_VIP, &vip)))
         .chain(rows_of(table::TOKEN, &state.tokens))
+        .chain(rows_of(table::HOST, &state.hosts))
         .chain(rows_of(table::SEALED, &state.sealed))
         .chain(rows_of(table::ACME_ACCOUNT, &state.acme_accounts))
         .chain(rows_of(table::ISSUER, &state.issuers))

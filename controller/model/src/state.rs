@@ -7,8 +7,8 @@ use imbl::{OrdMap, OrdSet};
 use super::response::cache::ResponseCache;
 use super::security::acme::AcmeAccount;
 use super::{
-    ApplyResult, FIRST_LEVEL, IssuanceRecord, Issuer, K8sSource, Mesh, Name, ObjectKey,
-    PodCheckpoint, SealedSecret, TokenRecord, change_log::ChangeLog,
+    ApplyResult, FIRST_LEVEL, HostKey, HostRecord, IssuanceRecord, Issuer, K8sSource, Mesh, Name,
+    ObjectKey, PodCheckpoint, SealedSecret, TokenRecord, change_log::ChangeLog,
     security::issuance::IssuanceLog, services::vip::VipPool,
 };
 
@@ -24,6 +24,7 @@ pub struct State {
     pub(super) tokens: OrdMap<String, Arc<TokenRecord>>,
     /// Derived from `tokens`, in order of removal.
     pub(super) tokens_by_expiry: OrdSet<(i64, String)>,
+    pub(super) hosts: OrdMap<HostKey, Arc<HostRecord>>,
     /// Derived from the mesh's deny list, in order of expiry.
     pub(super) revocations_by_expiry: OrdSet<(i64, String)>,
     pub(super) trust_revision: u64,
@@ -91,6 +92,7 @@ impl Default for State {
             vip_pool: VipPool::default(),
             tokens: OrdMap::new(),
             tokens_by_expiry: OrdSet::new(),
+            hosts: OrdMap::new(),
             revocations_by_expiry: OrdSet::new(),
             trust_revision: 0,
             retired_roots: Arc::default(),

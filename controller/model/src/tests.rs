@@ -7,6 +7,7 @@ mod apply;
 mod faults;
 mod gateway;
 mod golden;
+mod hosts;
 mod key_sets;
 mod mtls_port;
 mod observe;

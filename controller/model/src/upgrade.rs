@@ -22,6 +22,10 @@ pub const TRAFFIC_DEFAULTS_LEVEL: u32 = 6;
 /// the node mode closes the connections that bypass a port's policies.
 pub const PLAINTEXT_BYPASS_LEVEL: u32 = 6;
 
+/// The feature level from which a host is bound to its name and labels, can be silent or in
+/// maintenance, and gets opaque connections only while it is healthy.
+pub const HOSTS_LEVEL: u32 = 6;
+
 /// The warning for an object that finalizes the upgrade.
 pub const FINALIZATION_WARNING: &str = "needs a higher feature level, so writing it finalizes the upgrade; the controllers then cannot be rolled back";
 

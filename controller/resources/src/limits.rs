@@ -36,7 +36,7 @@ pub const MAX_MEMBERS: usize = 64;
 /// Size of the deny list, which is checked on every mesh handshake and on every request at an
 /// Envoy. 1,001 digests cost Envoy up to 0.1 ms per request.
 pub const MAX_REVOCATIONS: usize = 1_000;
-/// A revocation's reason is one sentence.
+/// The reason for a revocation or a maintenance is one sentence.
 pub const MAX_REASON_BYTES: usize = 256;
 /// A mesh needs one root, or two during a rotation. More would only enlarge every handshake.
 pub const MAX_ROOTS: usize = 4;

@@ -7,8 +7,8 @@ use xds_api::node::LEVEL;
 use controller_model::Mesh;
 use controller_review::{EXTENSION_CHANGE, PLAINTEXT_CHANGE, extension_changes, plaintext_changes};
 use controller_xds::{
-    LOGIN_CHANGE, backend_tls_changes, balancer_changes, locality_changes, login_changes,
-    retry_changes,
+    LOGIN_CHANGE, backend_tls_changes, balancer_changes, fallback_changes, locality_changes,
+    login_changes, retry_changes,
 };
 
 /// The limit on the objects of each change.
@@ -24,6 +24,9 @@ const PLAINTEXT_FALLBACK: &str = "clients no longer call its `addresses` in plai
 const RETRIES: &str = "retries stop repeating a POST, a PATCH or a gRPC call that a server may \
     have processed, except for a listed gRPC status; to keep that, set its label \
     `maille.dev/retry-methods` to `all`, or else to `idempotent`";
+const UNHEALTHY_FALLBACK: &str = "opaque connections fail while no endpoint is healthy, instead of \
+    going to an unhealthy one; to keep that fallback, give its TrafficPolicy or MeshSettings the \
+    label `maille.dev/unhealthy-fallback: \"true\"`, or else \"false\"";
 const VERSIONLESS: &str = "on an HTTP port without `appProtocol`, sidecars begin to reject request \
     lines without an HTTP version, such as a health check's bare `GET /`; give such checks a \
     version, and declare the port's `appProtocol`";
@@ -47,6 +50,7 @@ pub(super) fn list(mesh: &Mesh, is_visible: &dyn Fn(&str) -> bool) -> api::Final
         (BALANCER, balancer_changes(mesh, is_visible)),
         (LOCALITY, locality_changes(mesh, is_visible)),
         (RETRIES, retry_changes(mesh, is_visible)),
+        (UNHEALTHY_FALLBACK, fallback_changes(mesh, is_visible)),
         (VERSIONLESS, mesh.versionless_changes(is_visible)),
         (BACKEND_TLS, backend_tls_changes(mesh, is_visible)),
         (EXTENSION_CHANGE, extension_changes(mesh, is_visible)),

@@ -3,6 +3,7 @@
 mod advice;
 pub(super) mod budget;
 pub(super) mod documents;
+mod host_deletion;
 pub(super) mod hypothesis;
 pub(super) mod mixed_files;
 pub(super) mod ownership;
@@ -31,6 +32,7 @@ use controller_core::util::analysis;
 use controller_model::{ApplyResult, Command, Kind, State};
 use controller_raft::{Consistency, Raft, StateRead};
 use documents::WritePlan;
+use host_deletion::HostDeletion;
 
 /// A source of reads at a requested consistency level.
 pub(crate) trait StateReader: fmt::Debug + Send + Sync + 'static {
@@ -286,6 +288,13 @@ impl ObjectBackend for MeshObjects {
         if is_from_file {
             plan.complete_deletes(principal, &*self.consensus).await?;
         }
+        let mut hosts = HostDeletion::default();
+        let mut kinds = plan.write.deletes.iter().map(|delete| delete.key.kind());
+        if !is_from_file && kinds.any(|kind| kind == Kind::Workload) {
+            let state = self.consensus.read().await?;
+            hosts = HostDeletion::take_from(&mut plan.write.deletes, state.mesh());
+            hosts.authorize(principal).await?;
+        }
         if ignore_not_found || !plan.skipped.is_empty() {
             // Authorize first, so that the response does not reveal which objects exist.
             plan.authorize(principal).await?;
@@ -306,11 +315,15 @@ impl ObjectBackend for MeshObjects {
         };
         let mut warnings = advice.for_write(plan, before).await;
         warnings.extend(delays.into_iter().chain(repetition));
-        Ok(api::DeleteResponse {
+        let mut response = api::DeleteResponse {
             index: applied.index,
             results: documents::results(&applied),
             warnings,
-        })
+        };
+        hosts
+            .finish(&*self.consensus, principal, dry_run, &mut response)
+            .await?;
+        Ok(response)
     }
 }
 

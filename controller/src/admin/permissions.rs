@@ -33,6 +33,7 @@ pub(super) const VIEW_TOKENS: Permission = permission(Role::Viewer, "get", "toke
 pub(super) const CREATE_TOKEN: Permission = permission(Role::Editor, "create", "tokens");
 pub(super) const REVOKE_TOKEN: Permission = permission(Role::Admin, "delete", "tokens");
 
+pub(super) const MAINTAIN: Permission = permission(Role::Editor, "update", "workloads");
 pub(super) const VIEW_AUTHORITY: Permission = permission(Role::Viewer, "get", "authorities");
 pub(super) const ROTATE: Permission = permission(Role::Admin, "update", "authorities");
 pub(super) const VIEW_CERTIFICATES: Permission = permission(Role::Viewer, "get", "certificates");

@@ -347,6 +347,8 @@ async fn token_is_created_used_listed_and_revoked() {
         leaf: None,
         expired: None,
         workload: "shop/web-1",
+        jwt: "",
+        source: None,
     };
     fixture.authority.certify(input).await.unwrap();
     let listed = fixture

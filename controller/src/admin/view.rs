@@ -15,6 +15,7 @@ mod related;
 mod routes;
 mod secret;
 mod settings;
+mod workload;
 
 use serde_json::{Value, json};
 use tonic::Status;
@@ -113,7 +114,7 @@ fn object_view(
             let key = ObjectKey::new(kind, name.clone());
             Some(routes::route_view(gateways, &key, stored.changed_at))
         }
-        Kind::Workload => Some(workload_view(mesh, name)),
+        Kind::Workload => Some(workload::workload_view(mesh, name)),
         Kind::AuthorizationPolicy => mesh
             .authorization_policies()
             .get(name)
@@ -226,8 +227,9 @@ fn service_view(mesh: &Mesh, name: &Name, entry: &ObjectEntry<ServiceSpec>) -> O
     let mut healthy = 0;
     for port in ports {
         for endpoint in mesh.endpoints(name, port.port) {
-            healthy += usize::from(endpoint.health == Health::Healthy);
-            endpoints.push(endpoint_json(mesh, port.port, &endpoint));
+            let json = endpoint_json(mesh, port.port, &endpoint);
+            healthy += usize::from(json["health"] == health_name(Health::Healthy));
+            endpoints.push(json);
         }
     }
     let port_texts: Vec<String> = ports
@@ -238,7 +240,7 @@ fn service_view(mesh: &Mesh, name: &Name, entry: &ObjectEntry<ServiceSpec>) -> O
             PortRef::Name(target) => format!("{}→{target}", port.port),
         })
         .collect();
-    ObjectView {
+    let mut view = ObjectView {
         cells: vec![
             ("virtual ip", addresses.first().cloned().unwrap_or_default()),
             ("ports", port_texts.join(",")),
@@ -246,16 +248,22 @@ fn service_view(mesh: &Mesh, name: &Name, entry: &ObjectEntry<ServiceSpec>) -> O
         ],
         wide: Vec::new(),
         status: json!({ "virtualIPs": addresses, "endpoints": endpoints }),
+    };
+    for host in mesh.maintenance_in(name) {
+        view.status["maintenance"][&host.name.name] = host.reason.as_str().into();
     }
+    view
 }
 
 fn endpoint_json(mesh: &Mesh, port: u16, endpoint: &ServiceEndpoint) -> Value {
+    let host = mesh.instance(&endpoint.name);
+    let reported = host.and_then(|host| workload::reported_health(host, endpoint.port));
     json!({
         "port": port,
         "workload": endpoint.name.name,
         "addresses": endpoint.addresses,
         "targetPort": endpoint.port,
-        "health": health_name(endpoint.health),
+        "health": reported.unwrap_or(health_name(endpoint.health)),
         "mesh": mesh_mode_name(endpoint.mesh),
         "meshPort": endpoint.mesh_port,
         "mtls": xds::mtls_at(mesh, &endpoint.name, endpoint.port),
@@ -279,54 +287,6 @@ const fn mesh_mode_name(mode: MeshMode) -> &'static str {
         MeshMode::Envoy => "envoy",
         MeshMode::Grpc => "grpc",
     }
-}
-
-fn workload_view(mesh: &Mesh, name: &Name) -> ObjectView {
-    let instance = mesh.instances().get(name).map(|entry| &entry.instance);
-    let services: Vec<&str> = mesh
-        .services_selecting(&name.namespace, &mesh.merged_labels(name))
-        .into_iter()
-        .map(|service| service.name.as_str())
-        .collect();
-    let addresses: Vec<String> = match instance {
-        Some(instance) => instance.addresses.clone(),
-        None => mesh
-            .plaintext_addresses(name)
-            .iter()
-            .map(ToString::to_string)
-            .collect(),
-    };
-    let ports = instance.map(|instance| {
-        let ports = instance.ports.iter();
-        ports.map(|port| json!({"port": port.port, "name": port.name, "health": health_name(port.health())})).collect::<Vec<_>>()
-    });
-    let has_sidecar = instance.is_some_and(|instance| instance.mesh() != MeshMode::None);
-    let identity = instance
-        .map(|instance| mesh.current_identity(&instance.identity).into_owned())
-        .unwrap_or_default();
-    let mut view = ObjectView {
-        cells: vec![
-            ("addresses", addresses.join(",")),
-            ("sidecar", if has_sidecar { "yes" } else { "no" }.to_owned()),
-            ("identity", identity.clone()),
-            ("services", services.join(",")),
-        ],
-        wide: Vec::new(),
-        status: json!({
-            "registered": instance.is_some(),
-            "addresses": addresses,
-            "identity": identity,
-            "ports": ports.unwrap_or_default(),
-            "services": services,
-        }),
-    };
-    let dangling = references::dangling_upstreams(mesh, name);
-    if let Some(entry) = mesh.workloads().get(name).filter(|_| !dangling.is_empty()) {
-        let condition = Condition::failed("ResolvedRefs", "BackendNotFound", dangling.join("; "));
-        let condition = routes::condition_json(&condition, entry.changed_at);
-        add_condition(&mut view.status, &condition);
-    }
-    view
 }
 
 fn authorization_policy_view(

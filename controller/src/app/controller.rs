@@ -174,7 +174,8 @@ async fn start(
     let partitioned = context.watch_readiness(&stage, &authority);
     context.bundle_endpoint(&stage, ports.bundle, &tls)?;
 
-    let (leases, registration) = context.registration(&supervisor.stage("registration"));
+    let (leases, registration) =
+        context.registration(&supervisor.stage("registration"), &authority);
 
     let stage = supervisor.stage("jwks");
     let keys = KeyRefresher::start(

@@ -53,6 +53,15 @@ struct ClusterStreams {
     unreachable: Vec<String>,
 }
 
+impl ClusterStreams {
+    /// Omits the streams that agents have opened for their copies, so that a stopped Envoy or gRPC
+    /// app does not look connected.
+    fn without_stand_ins(mut self) -> Self {
+        self.proxies.retain(|proxy| !proxy.is_stand_in);
+        self
+    }
+}
+
 impl From<ClusterStreams> for ProxiesResponse {
     fn from(streams: ClusterStreams) -> Self {
         Self {
@@ -84,11 +93,14 @@ impl ClusterClients {
         let state = self.raft.state().borrow().clone();
         let streams = match acked {
             Some(index) => self.split_at(index).await,
-            None => self.all().await,
+            None => self.all().await.without_stand_ins(),
         };
         let mut proxies = streams.proxies;
         let connected = convergence::clients(&proxies).chain(streams.converged.clients());
         let mut absent = convergence::disconnected(state.mesh(), connected);
+        if acked.is_none() {
+            absent.extend(convergence::silent(state.mesh()));
+        }
         proxies.retain(|proxy| !acked.is_some_and(|index| proxy.has_acked(index)));
         let expiries = certificate_expiries(&state, &absent);
         for proxy in &mut absent {
@@ -114,11 +126,11 @@ impl ClusterClients {
     }
 
     async fn limited(&self) -> ClusterStreams {
-        self.query(&RosterRequest {
+        let request = RosterRequest {
             limited_only: true,
             ..RosterRequest::default()
-        })
-        .await
+        };
+        self.query(&request).await.without_stand_ins()
     }
 
     async fn streams_of(&self, workloads: &BTreeSet<Name>) -> ClusterStreams {
@@ -256,7 +268,7 @@ impl ClientsBackend for ClusterClients {
     }
 
     async fn limited_proxies_of(&self, workloads: BTreeSet<Name>) -> ProxiesResponse {
-        self.streams_of(&workloads).await.into()
+        self.streams_of(&workloads).await.without_stand_ins().into()
     }
 
     async fn may_reject_proxies(&self) -> bool {

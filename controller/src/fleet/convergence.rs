@@ -1,5 +1,5 @@
 //! Config convergence: whether every client has ACKed a mesh index. A registered workload without a
-//! stream counts as lagging.
+//! stream counts as lagging, unless it is silent.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -31,7 +31,11 @@ pub(super) fn evaluate(
     visible: &dyn Fn(&str) -> bool,
 ) -> AwaitLiveResponse {
     let missing = disconnected(mesh, clients(&streams).chain(converged.clients()));
-    summarize(streams, converged, missing, index, visible)
+    let skipped = silent(mesh).filter(|host| visible(&host.node)).count();
+    AwaitLiveResponse {
+        silent_hosts: u32::try_from(skipped).unwrap_or(u32::MAX),
+        ..summarize(streams, converged, missing, index, visible)
+    }
 }
 
 /// Like [`evaluate`], for controllers that reject streams. Every holder of a certificate that is
@@ -144,6 +148,7 @@ fn summarize(
         unseen: count(unseen.len()),
         unseen_refusals: count(nacks.count()),
         silent_controllers: Vec::new(),
+        silent_hosts: 0,
     }
 }
 
@@ -187,18 +192,29 @@ pub(super) fn disconnected_among<'a, 'b>(
         let node = (&*instance.name.namespace, &*instance.name.name);
         connected.contains(&(Some(node), expected_agent(instance)))
     };
-    let proxy = |instance: &Instance| Proxy {
-        node: instance.name.to_string(),
-        kind: expected_agent(instance).to_owned(),
-        spiffe_id: mesh.current_identity(&instance.identity).into_owned(),
-        ..Default::default()
-    };
     instances
         .filter(|instance| expects_stream(instance) && !is_connected(instance))
         // A revoked identity is not allowed a stream.
         .filter(|instance| !mesh.revocations().contains_key(&instance.identity))
-        .map(proxy)
+        .map(|instance| absent_proxy(mesh, instance))
         .collect()
+}
+
+/// Returns the proxies of the hosts whose lease has expired. Nothing waits for them.
+pub(super) fn silent(mesh: &Mesh) -> impl Iterator<Item = Proxy> {
+    let instances = mesh.instances().values().map(|entry| &entry.instance);
+    let silent = instances.filter(|instance| instance.silence.is_some());
+    silent.map(|instance| absent_proxy(mesh, instance))
+}
+
+fn absent_proxy(mesh: &Mesh, instance: &Instance) -> Proxy {
+    Proxy {
+        node: instance.name.to_string(),
+        kind: expected_agent(instance).to_owned(),
+        spiffe_id: mesh.current_identity(&instance.identity).into_owned(),
+        is_silent: instance.silence.is_some(),
+        ..Default::default()
+    }
 }
 
 /// Merges the reports of all controllers. A closed stream counts only if none of them has restarted
@@ -239,7 +255,7 @@ pub(crate) fn certificate_holders<'a>(
             "" => record.spiffe_id.as_str(),
             workload => workload,
         };
-        if known.contains(node) || is_deleted_pod(mesh, node) {
+        if known.contains(node) || is_deleted_pod(state, node) {
             continue;
         }
         let holder = holders.entry(node).or_insert_with(|| Proxy {
@@ -253,19 +269,23 @@ pub(crate) fn certificate_holders<'a>(
 }
 
 /// Returns whether a node was a pod that is gone, along with its key.
-fn is_deleted_pod(mesh: &Mesh, node: &str) -> bool {
+fn is_deleted_pod(state: &State, node: &str) -> bool {
     let Some((namespace, name)) = node.split_once('/') else {
         return false;
     };
     let name = Name::new(namespace, name);
-    !mesh.accepts_host(&name) && !mesh.instances().contains_key(&name)
+    let mesh = state.mesh();
+    !mesh.accepts_host(&name) && !mesh.instances().contains_key(&name) && !state.has_host(&name)
 }
 
 /// Returns whether a healthy instance should have a stream. A client-only proxyless gRPC app
 /// connects only while it makes calls. A pod that is starting, terminating or on a lost node may
 /// have no sidecar.
 fn expects_stream(instance: &Instance) -> bool {
-    let is_up = instance.source.is_none() || instance.other_ports() == Health::Healthy;
+    let is_up = match instance.source {
+        Some(_) => instance.other_ports() == Health::Healthy,
+        None => instance.silence.is_none(),
+    };
     match instance.mesh() {
         MeshMode::None => false,
         MeshMode::Grpc => is_up && !instance.ports.is_empty(),

@@ -49,6 +49,7 @@ impl Invitation {
             namespace: String::new(),
             service_account: String::new(),
             lifetime_seconds,
+            terms: None,
         };
         let token = new_token(state, &spec);
         let (mut record, token) = token.map_err(|it| Status::invalid_argument(it.to_string()))?;

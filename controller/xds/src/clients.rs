@@ -52,6 +52,8 @@ pub(crate) struct ClientInfo {
     pub(crate) redirection_fault: Option<RedirectionFault>,
     /// Likewise.
     pub(crate) host: Option<HostReport>,
+    /// Whether an agent has opened the stream in its client's name.
+    pub(crate) is_stand_in: bool,
 }
 
 /// The mutable state of a stream.
@@ -369,6 +371,8 @@ impl ClientRegistry {
             max_level: client.max_level,
             // The admin API sets it from the mesh.
             is_node_proxy: false,
+            is_silent: false,
+            is_stand_in: client.is_stand_in,
             host: client.host.clone(),
             redirection_fault: (client.redirection_fault)
                 .map_or("", RedirectionFault::name)
@@ -405,6 +409,7 @@ mod tests {
             spiffe_id: String::new(),
             certificate_not_after: 0,
             redirection_fault: None,
+            is_stand_in: false,
             host: None,
         };
         (registry.register(client, drain.clone()), drain)

@@ -34,6 +34,7 @@ pub use server::{DiscoveryService, NodeFilter, ReportServer, ResourceHashes, Xds
 pub use shares::ShareService;
 pub use traffic::TrafficReportService;
 pub use translate::finalization::backend_tls::backend_tls_changes;
+pub use translate::finalization::fallback::fallback_changes;
 pub use translate::finalization::retries::retry_changes;
 pub use translate::finalization::{balancer_changes, locality_changes};
 pub use translate::native::{DEFAULT_TTL_SECONDS, egress_policy};

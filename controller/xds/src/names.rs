@@ -98,6 +98,8 @@ pub(crate) enum ListenerName {
     Port(ServicePortRef),
     /// `host/<service>.<namespace>`.
     Host(Name),
+    /// `instances/<service>.<namespace>`.
+    Instances(Name),
     /// `outbound/<namespace>/<workload>`: receives an Envoy's redirected connections.
     Outbound(Name),
     /// `up/<namespace>/<workload>/<ip>:<port>`: an explicit listener of an Envoy.
@@ -125,6 +127,7 @@ impl ListenerName {
                 Self::Inbound(Name::new(namespace, workload))
             }
             "host" => Self::Host(parse_host(rest).or_else(|| parse_derived(rest, IMPORT_SUFFIX))?),
+            "instances" => Self::Instances(parse_host(rest)?),
             "outbound" => {
                 let (namespace, workload) = rest.split_once('/')?;
                 Self::Outbound(Name::new(namespace, workload))
@@ -164,6 +167,7 @@ impl ListenerName {
                 format!("out/{}.{}:{port}", service.name, service.namespace)
             }
             Self::Host(service) => format!("host/{}.{}", service.name, service.namespace),
+            Self::Instances(service) => format!("instances/{}.{}", service.name, service.namespace),
             Self::Outbound(workload) => format!("outbound/{workload}"),
             Self::Upstream(workload, listen) => format!("up/{workload}/{listen}"),
             Self::Target(ServicePortRef { service, port }) => {

@@ -92,10 +92,7 @@ impl InstanceClaim {
         match self {
             Self::Any => true,
             Self::Pod(uid) => instance.source.as_ref().is_some_and(|it| it.uid == *uid),
-            Self::Host(digest) => {
-                let ports = instance.ports.iter().map(|it| (it.name.as_str(), it.port));
-                *digest == WorkloadDigest::new(&instance.labels, ports)
-            }
+            Self::Host(digest) => instance.has_digest(digest),
         }
     }
 }

@@ -10,6 +10,7 @@ mod lockout;
 mod pod;
 mod renewal;
 mod store;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod verify;

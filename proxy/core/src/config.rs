@@ -2,6 +2,7 @@
 //! together, and the resolved config can be printed.
 
 mod agent;
+mod dns_server;
 mod gateway;
 mod health;
 mod workloads;
@@ -19,6 +20,7 @@ mod workload;
 mod workload_api;
 
 pub use agent::{AgentConfig, AgentKind};
+pub use dns_server::DnsServerConfig;
 pub use errors::InvalidConfig;
 pub use gateway::{GatewayConfig, KeyStorage};
 pub use health::{HealthCheck, HealthProbe};
@@ -72,6 +74,9 @@ pub struct Config {
     /// certificate.
     #[serde(flatten)]
     pub join_token: Option<JoinTokenSource>,
+    /// The file with the JWT that the join token requires. It is read at each attempt to join.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub join_jwt_file: Option<PathBuf>,
     /// The credentials of a Kubernetes pod. A pod does not register, because the control plane
     /// learns of it from Kubernetes.
     #[serde(flatten)]
@@ -96,6 +101,9 @@ pub struct Config {
     pub redirection: Redirection,
     /// Upstream DNS servers for other names. If empty, `/etc/resolv.conf` is used.
     pub resolvers: Vec<SocketAddr>,
+    /// The DNS listener for other hosts, if it is enabled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dns_server: Option<DnsServerConfig>,
     /// Limits on HTTP messages and streams.
     pub http: HttpLimits,
     /// Limits on TCP connections.
@@ -201,6 +209,7 @@ fn read_config(mut fields: FieldReader) -> Option<ProxyConfig> {
     let controllers = read_controllers(&mut fields);
     let controller_resolvers = read_resolvers(&mut fields, "controllerResolvers");
     let join_token = read_join_token(&mut fields);
+    let join_jwt_file: Option<PathBuf> = fields.string("joinJwtFile");
     let pod = PodConfig::read(&mut fields);
     if multiple {
         workloads::validate_join(&fields, &controllers, join_token.as_ref());
@@ -227,6 +236,9 @@ fn read_config(mut fields: FieldReader) -> Option<ProxyConfig> {
     let virtual_ranges = fields.strings("virtualRanges");
     let redirection = fields.keyword("redirection").unwrap_or_default();
     let resolvers = read_resolvers(&mut fields, "resolvers");
+    let dns_server = fields
+        .optional_mapping("dnsServer")
+        .map(DnsServerConfig::read);
     let http = HttpLimits::read(fields.mapping("http"));
     let tcp = TcpLimits::read(fields.mapping("tcp"));
     let client_address = ClientAddress::read(fields.mapping("clientAddress"));
@@ -272,6 +284,7 @@ fn read_config(mut fields: FieldReader) -> Option<ProxyConfig> {
         controllers: controllers.clone(),
         controller_resolvers: controller_resolvers.clone(),
         join_token: entry.join_token,
+        join_jwt_file: join_jwt_file.clone(),
         pod: pod.clone(),
         data_directory: entry.data_directory,
         trust_domain: trust_domain.clone(),
@@ -282,6 +295,7 @@ fn read_config(mut fields: FieldReader) -> Option<ProxyConfig> {
         virtual_ranges: virtual_ranges.clone(),
         redirection,
         resolvers: resolvers.clone(),
+        dns_server: dns_server.clone(),
         http,
         tcp,
         client_address: client_address.clone(),

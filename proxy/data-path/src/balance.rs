@@ -219,6 +219,13 @@ impl<T> Balancer<T> {
         (is_healthy && !found.is_ejected(now)).then(|| Arc::clone(found))
     }
 
+    /// Returns whether all endpoints are unhealthy, and opaque connections may not use those.
+    pub(crate) fn lacks_healthy_endpoint(&self) -> bool {
+        let state = self.state.load();
+        let first = state.endpoints.first().map(|it| it.endpoint.health);
+        state.cluster.opaque_needs_healthy && first == Some(EndpointHealth::Unhealthy)
+    }
+
     /// Returns whether an endpoint exists that is not in `tried`.
     pub(crate) fn has_other(&self, tried: &[Arc<EndpointState<T>>]) -> bool {
         let state = self.state.load();
@@ -354,7 +361,13 @@ impl<T> BalancerState<T> {
         let healthy = |endpoint: &&Endpoint| endpoint.health == EndpointHealth::Healthy;
         let mut eligible: Vec<_> = source.endpoints.iter().filter(healthy).map(state).collect();
         if eligible.is_empty() {
-            eligible = source.endpoints.iter().map(state).collect();
+            let unhealthy = |endpoint: &&Endpoint| endpoint.health == EndpointHealth::Unhealthy;
+            eligible = source
+                .endpoints
+                .iter()
+                .filter(unhealthy)
+                .map(state)
+                .collect();
         }
         eligible.sort_by_key(|state| state.endpoint.rank);
         let preferred = first_rank(&eligible);

@@ -20,8 +20,8 @@ use proxy_rules::snapshot::{
     AccessLogConfig, AccessLogFormat, Backends, Balancing, Cluster, ClusterLimits,
     DestinationResolver, Endpoint, EndpointHealth, Endpoints, ExplicitListener, Forward, InUse,
     InboundPort, InboundResource, Listener, Locality, MeshAddress, MeshProtocol, MtlsMode,
-    Protocol, Resolution, ResolveFuture, ResourceMap, RetryPolicy, RevalidateFuture, Route,
-    RouteAction, Routes, Snapshot, Upstreams,
+    OpenConnections, Protocol, Resolution, ResolveFuture, ResourceMap, RetryPolicy,
+    RevalidateFuture, Route, RouteAction, Routes, Snapshot, Upstreams,
 };
 use proxy_wire::http::SharedSlots;
 use proxy_wire::testing::Authority;
@@ -40,6 +40,7 @@ pub(crate) struct FakeResolver {
     snapshots: watch::Sender<Arc<Snapshot>>,
     withheld: Arc<Mutex<Option<Snapshot>>>,
     upstreams: Upstreams,
+    connections: OpenConnections,
 }
 
 impl DestinationResolver for FakeResolver {
@@ -71,6 +72,10 @@ impl DestinationResolver for FakeResolver {
 
     fn upstreams(&self) -> &Upstreams {
         &self.upstreams
+    }
+
+    fn connections(&self) -> &OpenConnections {
+        &self.connections
     }
 }
 
@@ -117,6 +122,7 @@ impl TestProxy {
             snapshots: snapshots.clone(),
             withheld: withheld.clone(),
             upstreams: Upstreams::default(),
+            connections: OpenConnections::default(),
         };
         let shared = WorkerContext {
             acceptors: Default::default(),
@@ -347,6 +353,7 @@ pub(crate) fn endpoint(address: SocketAddr, mesh_port: Option<u16>) -> Endpoint 
             protocol: MeshProtocol::Native,
             identity: SERVER.into(),
         }),
+        protocol: Protocol::Detect,
     }
 }
 
@@ -462,6 +469,8 @@ pub(crate) fn client_snapshot(
         balancing: Balancing::default(),
         outlier: None,
         limits: ClusterLimits::default(),
+        closes_connections: false,
+        opaque_needs_healthy: false,
     };
     let routes = Routes {
         routes: vec![route(RouteAction::Forward(forward()))],

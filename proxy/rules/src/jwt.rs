@@ -13,7 +13,7 @@ pub use claims::Claims;
 pub use refresh::KeyRefreshQueue;
 pub(crate) use source::TokenSource;
 pub(crate) use token::{ClaimHeader, TrustedIssuer};
-pub use token::{TokenError, UnverifiedToken};
+pub use token::{TokenError, UnverifiedToken, verify_for};
 pub use verifier::JwtVerifier;
 
 #[cfg(test)]

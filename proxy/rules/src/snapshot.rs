@@ -9,6 +9,7 @@ mod gateway;
 mod resolver;
 mod inbound;
 mod listener;
+mod open_connections;
 mod rate_limit;
 mod route;
 #[cfg(test)]
@@ -39,7 +40,11 @@ pub use inbound::{
     MILLION, MeshListening, MtlsMode, Pattern, Rule, RuleAction, RuleConditions, TracingConfig,
 };
 pub(crate) use listener::SniRoute;
-pub use listener::{DomainNames, Host, Listener, PeeredDomain, Protocol, Revocations, Roots};
+pub use listener::{
+    DomainNames, Host, Listener, PeeredDomain, Protocol, Revocations, Roots, ServiceInstance,
+    ServiceInstances, ServicePort,
+};
+pub use open_connections::{OpenConnection, OpenConnections};
 pub use rate_limit::{RateLimit, RateLimitKey, RateLimitMatch, RateLimitPolicy, RateLimitReplicas};
 pub use resolver::{DestinationResolver, InUse, Resolution, ResolveFuture, RevalidateFuture};
 pub use route::{
@@ -56,6 +61,9 @@ use std::sync::Arc;
 
 /// Resources of one kind, by name. Clones share structure, so an update costs only what it changes.
 pub type ResourceMap<T> = imbl::HashMap<Arc<str>, Arc<T>>;
+
+/// The start of the names of [`Snapshot::instances`].
+pub const INSTANCES_PREFIX: &str = "instances/";
 
 /// What a controller has last said about the inbound listener. The listener in a snapshot may be
 /// older: it outlives a restart, a partition and its own removal.
@@ -101,6 +109,12 @@ pub struct Snapshot {
     /// DNS records, by `host/<service>.<namespace>`.
     #[serde(serialize_with = "sorted")]
     pub hosts: ResourceMap<Host>,
+    /// The real addresses of services, by `instances/<service>.<namespace>`.
+    #[serde(
+        serialize_with = "sorted",
+        skip_serializing_if = "ResourceMap::is_empty"
+    )]
+    pub instances: ResourceMap<ServiceInstances>,
     /// Trust roots by trust domain.
     #[serde(serialize_with = "sorted")]
     pub roots: ResourceMap<Roots>,

@@ -22,7 +22,8 @@ pub use gateway::translate_gateway;
 pub(crate) use strict::ValidationError;
 
 use crate::snapshot::{
-    Cluster, Endpoints, Gateway, Host, InboundResource, Listener, Roots, Routes, Shard,
+    Cluster, Endpoints, Gateway, Host, INSTANCES_PREFIX, InboundResource, Listener, Roots, Routes,
+    ServiceInstances, Shard,
 };
 use bytes::Bytes;
 use std::sync::Arc;
@@ -33,6 +34,7 @@ use xds_api::type_url::TypeUrl;
 pub enum ResourceValue {
     Inbound(Arc<InboundResource>),
     Host(Arc<Host>),
+    Instances(Arc<ServiceInstances>),
     Listener(Arc<Listener>),
     Routes(Arc<Routes>),
     Cluster(Arc<Cluster>),
@@ -56,11 +58,14 @@ pub fn translate(
         TypeUrl::Listener if name.starts_with("host/") => {
             ResourceValue::Host(listener::host(name, body)?.into())
         }
+        TypeUrl::Listener if name.starts_with(INSTANCES_PREFIX) => {
+            ResourceValue::Instances(listener::instances(name, body)?.into())
+        }
         TypeUrl::Listener if name.starts_with("out/") => {
             ResourceValue::Listener(listener::outbound(name, body)?.into())
         }
         TypeUrl::Listener => {
-            let text = "a listener name must start with `in/`, `host/` or `out/`";
+            let text = "a listener name must start with `in/`, `host/`, `instances/` or `out/`";
             return Err(ValidationError::new(text));
         }
         TypeUrl::Route => ResourceValue::Routes(route::translate(name, body)?.into()),

@@ -2,11 +2,13 @@
 
 use super::common::Components;
 use super::shutdown::Signals;
+use super::workload::{workload_digest, xds_workload};
 use crate::servers::agent;
-use crate::servers::agent::{CertificateFiles, LoopbackListener, Relay};
+use crate::servers::agent::{CertificateFiles, LoopbackListener, Relay, SharedCopy, StandIn};
 use crate::servers::local_socket::LocalSocket;
 use anyhow::Context;
 use maille_process::logging::LogLevel;
+use proxy_control::health::probe_addresses;
 use proxy_control::registration::RegistrationState;
 use proxy_core::config::{AgentKind, Config, ProxyConfig};
 use proxy_core::util::drain::Drain;
@@ -56,11 +58,24 @@ pub(super) async fn serve(
         // Kubernetes registers pods.
         None => watch::channel(RegistrationState::Registered).1,
     };
+    let config = &workload.config;
+    let copy = SharedCopy::start(&config.data_directory, copy_owner(config), &running.tasks);
+    let stand_in = StandIn {
+        copy: copy.clone(),
+        kind: settings.kind,
+        workload: xds_workload(config),
+        listeners: client_listeners(config),
+        controllers: workload.controllers.clone(),
+        identity: workload.identity.clone(),
+        registration: registration_state.clone(),
+    };
     let identity = workload.identity;
     let relay = Relay::new(
         workload.controllers,
         identity.clone(),
         registration_state,
+        copy,
+        workload.xds.status(),
         &metrics,
         &running.tasks,
     );
@@ -69,8 +84,37 @@ pub(super) async fn serve(
         loopback,
         identity,
         relay,
+        stand_in,
         files: settings.files.map(CertificateFiles::new),
     };
     agent::start(agent, listening, files_written, &running.tasks);
     running.run(signals).await
+}
+
+/// Describes whatever selects the configuration of the Envoy or the gRPC app.
+fn copy_owner(config: &Config) -> String {
+    let digest = workload_digest(config).map(|digest| hex::encode(digest.as_bytes()));
+    let kind = match config.agent.kind {
+        AgentKind::Envoy => "envoy",
+        AgentKind::Grpc => "grpc",
+    };
+    format!(
+        "{} {kind} {}",
+        config.workload.node(),
+        digest.unwrap_or_default()
+    )
+}
+
+/// Returns the addresses at which the Envoy or the gRPC app listens while it runs.
+fn client_listeners(config: &Config) -> Vec<SocketAddr> {
+    let workload = &config.workload;
+    match config.agent.kind {
+        AgentKind::Envoy => config.listen.mesh.iter().map(|bind| bind.address).collect(),
+        AgentKind::Grpc => {
+            let ports = workload.ports.iter();
+            ports
+                .flat_map(|port| probe_addresses(port, &workload.addresses))
+                .collect()
+        }
+    }
 }

@@ -154,11 +154,11 @@ impl Components {
 
     /// Starts the DNS server for mesh names.
     pub(super) fn start_dns(&self, drain: &Drain) -> anyhow::Result<()> {
-        let binds = &self.config.listen.dns;
         let resolvers = dns_upstreams(&self.config);
         let clients = self.workloads.iter().map(|workload| workload.xds.clone());
         dns::start(
-            binds,
+            &self.config.listen.dns,
+            self.config.dns_server.as_ref(),
             &self.handover,
             clients.collect(),
             resolvers,
@@ -178,7 +178,8 @@ impl Components {
     /// that the control plane knows which workload's policy it requests.
     pub(super) fn register(self, mesh: Mesh, drain: Drain) -> RunningProxy {
         let workloads = self.workloads.iter();
-        let registrations = workloads.filter_map(|workload| workload.register(mesh));
+        let registrations =
+            workloads.filter_map(|workload| workload.register(mesh, &self.readiness));
         let registrations = registrations.collect();
         info!(version = env!("CARGO_PKG_VERSION"), "started");
         RunningProxy {

@@ -17,7 +17,7 @@ use proxy_core::telemetry::metrics::Metrics;
 use proxy_core::telemetry::traffic::TrafficMonitor;
 use proxy_core::util::files;
 use proxy_core::util::handover::Handover;
-use proxy_core::util::supervise::{ReadinessGuard, Tasks};
+use proxy_core::util::supervise::{Readiness, ReadinessGuard, Tasks};
 use proxy_data_path::rate_limit::RateLimiter;
 use proxy_rules::jwt::KeyRefreshQueue;
 use proxy_rules::snapshot::{DestinationResolver, Snapshot};
@@ -91,6 +91,7 @@ impl RunningWorkload {
         let settings = identity::IdentitySettings {
             controllers: controllers.clone(),
             join_method: joining,
+            jwt_file: config.join_jwt_file.clone(),
             trust_domain: config.trust_domain.clone(),
             namespace: workload.namespace.to_string(),
             service_account: account.map(|account| account.as_str().to_owned()),
@@ -232,9 +233,10 @@ impl RunningWorkload {
     }
 
     /// Returns the health of the ports. The first call starts their checks.
-    fn health(&self) -> &watch::Receiver<PortHealth> {
+    fn health(&self, mesh: Mesh) -> &watch::Receiver<PortHealth> {
         let ports = &self.config.workload.ports;
-        let start = || health::start(ports, &self.addresses, &self.tasks);
+        let grpc_server = (mesh == Mesh::Grpc).then_some(&self.identity);
+        let start = || health::start(ports, &self.addresses, grpc_server, &self.tasks);
         self.health.get_or_init(start)
     }
 
@@ -247,18 +249,18 @@ impl RunningWorkload {
 
     /// Returns the ports whose health check has no result yet.
     pub(super) fn unchecked_ports(&self) -> Vec<u16> {
-        let health = self.health().borrow();
-        let unchecked = health.iter().filter(|(_, it)| **it == Health::Unknown);
+        let health = self.health(Mesh::Native).borrow();
+        let unchecked = health.iter().filter(|(_, it)| it.health == Health::Unknown);
         unchecked.map(|(port, _)| *port).collect()
     }
 
     /// Starts the registration. Returns `None` for a pod, whose address, readiness and termination
     /// the control plane learns from Kubernetes.
-    pub(super) fn register(&self, mesh: Mesh) -> Option<Registration> {
+    pub(super) fn register(&self, mesh: Mesh, readiness: &Readiness) -> Option<Registration> {
         if self.config.pod.is_some() {
             return None;
         }
-        let mut health = self.health().clone();
+        let mut health = self.health(mesh).clone();
         if mesh == Mesh::Envoy {
             let listeners = self.config.listen.mesh.iter();
             let addresses = listeners.map(|bind| bind.address).collect();
@@ -271,6 +273,7 @@ impl RunningWorkload {
             mesh,
             inbound_status: (mesh == Mesh::Native).then(|| self.xds.inbound_status()),
             redirected_ports: self.host_rules.redirected_ports.clone(),
+            readiness: readiness.clone(),
         };
         info!(workload = %self.node(), "registering");
         let identity = self.identity.clone();
@@ -279,7 +282,7 @@ impl RunningWorkload {
 }
 
 /// Returns the digest of a host's registration. A gateway's labels select none of its policies.
-fn workload_digest(config: &Config) -> Option<WorkloadDigest> {
+pub(super) fn workload_digest(config: &Config) -> Option<WorkloadDigest> {
     let ports = config.workload.ports.iter();
     let ports = ports.map(|port| (port.name.as_str(), u32::from(port.port)));
     let is_host = config.pod.is_none() && config.gateway.is_none();
@@ -287,7 +290,7 @@ fn workload_digest(config: &Config) -> Option<WorkloadDigest> {
 }
 
 /// Returns the workload identity that xDS streams present.
-fn xds_workload(config: &Config) -> xds::WorkloadInfo {
+pub(super) fn xds_workload(config: &Config) -> xds::WorkloadInfo {
     xds::WorkloadInfo {
         namespace: config.workload.namespace.to_string(),
         name: config.workload.name.to_string(),

@@ -1,7 +1,8 @@
 //! The host's DNS server. It answers `<service>.<namespace>.mesh` from the control plane's config
-//! and forwards all other queries.
+//! and forwards all other queries. An optional listener answers other hosts, for that zone only.
 
 pub(crate) mod message;
+mod instances;
 mod serve;
 #[cfg(test)]
 mod tests;

@@ -47,6 +47,9 @@ pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest wait for the disk between two streams.
 const SAVE_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// The longest that an ACK waits for the connections that its update closes. One that takes longer
+/// awaits its client's first byte, and forwards none.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of unused resources above which new subscriptions pause. The server removes unused
 /// resources only while no listener is in flight, so constant churn beyond the subscription limit
 /// would grow memory without bound.
@@ -401,6 +404,8 @@ impl ClientTask {
                         gateway.observe(&response, &self.state);
                     }
                     let reply = self.handle_response(response)?;
+                    let closed = xds.connections().evict(&xds.current());
+                    timeout(CLOSE_TIMEOUT, closed).await.ok();
                     send_reply(requests, reply, gateway.as_deref_mut()).await?;
                     if self.paused_until.is_some() {
                         self.sync_subscriptions(requests).await?;

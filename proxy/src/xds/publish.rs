@@ -114,6 +114,9 @@ impl SnapshotBuilder<'_> {
             (Some(ResourceValue::Host(value)), _) => {
                 drop(next.hosts.insert(Arc::clone(name), Arc::clone(value)));
             }
+            (Some(ResourceValue::Instances(value)), _) => {
+                drop(next.instances.insert(Arc::clone(name), Arc::clone(value)));
+            }
             (Some(ResourceValue::Routes(value)), _) => {
                 drop(next.routes.insert(Arc::clone(name), Arc::clone(value)));
             }
@@ -127,7 +130,10 @@ impl SnapshotBuilder<'_> {
                 let domain = Arc::clone(&value.trust_domain);
                 drop(next.roots.insert(domain, Arc::clone(value)));
             }
-            (None, TypeUrl::Listener) => drop(next.hosts.remove(name)),
+            (None, TypeUrl::Listener) => {
+                next.hosts.remove(name);
+                next.instances.remove(name);
+            }
             (None, TypeUrl::Route) => drop(next.routes.remove(name)),
             (None, TypeUrl::Cluster) => drop(next.clusters.remove(name)),
             (None, TypeUrl::Endpoints) => drop(next.endpoints.remove(name)),

@@ -3,8 +3,9 @@
 use super::stream::XdsConnection;
 use super::subscriptions::{SubscriptionState, Subscriptions};
 use proxy_rules::snapshot::{
-    DestinationResolver, GatewayPorts, Host, InUse, InboundStatus, Resolution, ResolveFuture,
-    RevalidateFuture, Snapshot, Upstreams,
+    DestinationResolver, GatewayPorts, Host, INSTANCES_PREFIX, InUse, InboundStatus,
+    OpenConnections, Resolution, ResolveFuture, RevalidateFuture, ServiceInstances, Snapshot,
+    Upstreams,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -64,6 +65,7 @@ pub(super) struct XdsShared {
     /// The time of the last response from a controller that is not partitioned, in Unix seconds.
     pub(super) last_response: AtomicI64,
     upstreams: Upstreams,
+    connections: OpenConnections,
     gateway_ports: GatewayPorts,
 }
 
@@ -119,6 +121,17 @@ impl XdsHandle {
     pub(crate) async fn host(&self, name: &str, deadline: Instant) -> XdsLookup<Arc<Host>> {
         let name = format!("host/{name}");
         let find = |snapshot: &Snapshot| snapshot.hosts.get(name.as_str()).cloned();
+        self.lookup(&name, deadline, find).await
+    }
+
+    /// Looks up the real addresses of `<service>.<namespace>`.
+    pub(crate) async fn instances(
+        &self,
+        name: &str,
+        deadline: Instant,
+    ) -> XdsLookup<Arc<ServiceInstances>> {
+        let name = format!("{INSTANCES_PREFIX}{name}");
+        let find = |snapshot: &Snapshot| snapshot.instances.get(name.as_str()).cloned();
         self.lookup(&name, deadline, find).await
     }
 
@@ -197,5 +210,9 @@ impl DestinationResolver for XdsHandle {
 
     fn upstreams(&self) -> &Upstreams {
         &self.shared.upstreams
+    }
+
+    fn connections(&self) -> &OpenConnections {
+        &self.shared.connections
     }
 }

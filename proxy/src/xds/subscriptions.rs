@@ -1,7 +1,7 @@
 //! On-demand xDS subscriptions, bounded by LRU eviction.
 
 use parking_lot::{Mutex, MutexGuard};
-use proxy_rules::snapshot::InUse;
+use proxy_rules::snapshot::{INSTANCES_PREFIX, InUse};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +14,28 @@ pub(super) const MAX_SUBSCRIPTIONS: usize = 2_048;
 /// mesh and every directly dialled pod IP is looked up too. Over weeks, thousands of them would use
 /// controller memory and evict destinations that are called once a day.
 const MAX_MISSING: usize = 256;
+/// The part of [`MAX_SUBSCRIPTIONS`] that lists of instances may take.
+const MAX_INSTANCE_LISTS: usize = 1_024;
 /// The minimum time between revalidations of a name. Without it, every request to a service with
 /// only dead endpoints would trigger one.
 const REVALIDATE_COOLDOWN: Duration = Duration::from_millis(250);
+
+/// Other hosts choose the lists of instances through DNS, so those never evict a destination.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Class {
+    Destination,
+    Instances,
+}
+
+impl Class {
+    fn of(name: &str) -> Self {
+        if name.starts_with(INSTANCES_PREFIX) {
+            Self::Instances
+        } else {
+            Self::Destination
+        }
+    }
+}
 
 /// The result of subscribing to a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,7 +139,19 @@ impl Subscriptions {
                 SubscriptionState::Pending
             };
         }
-        if inner.entries.len() >= MAX_SUBSCRIPTIONS && !inner.evict_one() {
+        let has_room = match Class::of(name) {
+            Class::Destination => {
+                inner.entries.len() < MAX_SUBSCRIPTIONS
+                    || inner.evict_one(Class::Instances)
+                    || inner.evict_one(Class::Destination)
+            }
+            Class::Instances => {
+                let count = inner.unpinned(Class::Instances).count();
+                (inner.entries.len() < MAX_SUBSCRIPTIONS && count < MAX_INSTANCE_LISTS)
+                    || inner.evict_one(Class::Instances)
+            }
+        };
+        if !has_room {
             return SubscriptionState::Full;
         }
         inner.insert(name.into());
@@ -249,14 +280,18 @@ impl Inner {
         self.added.push(name);
     }
 
-    /// Evicts the least recently used name, preferring those without connections. This is a linear
-    /// scan, but it runs only at the limit.
-    fn evict_one(&mut self) -> bool {
+    fn unpinned(&self, class: Class) -> impl Iterator<Item = (&Arc<str>, &Entry)> {
+        let entries = self.entries.iter();
+        entries.filter(move |(name, _)| Class::of(name) == class && !self.pinned.contains(*name))
+    }
+
+    /// Evicts the least recently used name of a class, preferring those without connections.
+    /// This is a linear scan, but it runs only at the limit.
+    fn evict_one(&mut self, class: Class) -> bool {
         if !self.connected {
             return false;
         }
-        let entries = self.entries.iter();
-        let unpinned = entries.filter(|(name, _)| !self.pinned.contains(*name));
+        let unpinned = self.unpinned(class);
         let Some(oldest) = unpinned.min_by_key(|(_, entry)| entry.eviction_order()) else {
             return false;
         };
@@ -268,9 +303,9 @@ impl Inner {
 
     /// Evicts the least recently used nonexistent names beyond their limit.
     fn evict_missing(&mut self) {
-        let missing = self.entries.iter().filter(|(_, entry)| entry.missing);
-        let mut missing: Vec<_> = missing
-            .filter(|(name, _)| !self.pinned.contains(*name))
+        let mut missing: Vec<_> = self
+            .unpinned(Class::Destination)
+            .filter(|(_, entry)| entry.missing)
             .map(|(name, entry)| (entry.eviction_order(), Arc::clone(name)))
             .collect();
         let surplus = missing.len().saturating_sub(MAX_MISSING);

@@ -87,6 +87,7 @@ impl Fixture {
             service_account: None,
             workload: "shop/web-1".into(),
             directory: self.directory.path().to_owned(),
+            jwt_file: None,
         };
         identity::start(settings, snapshots, tasks).unwrap()
     }
@@ -745,6 +746,7 @@ async fn a_corrupt_cached_config_is_ignored() {
             service_account: None,
             workload: "shop/web-1".into(),
             directory: fixture.directory.path().to_owned(),
+            jwt_file: None,
         },
         snapshots,
         &tasks,

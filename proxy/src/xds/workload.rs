@@ -16,7 +16,7 @@ pub(crate) struct WorkloadInfo {
 
 impl WorkloadInfo {
     /// Builds the node claim, with the service account from the certificate.
-    pub(super) fn claim(&self, credentials: &Credentials) -> NodeInfo {
+    pub(crate) fn claim(&self, credentials: &Credentials) -> NodeInfo {
         let account = credentials.identity.rsplit_once("/sa/");
         NodeInfo {
             namespace: self.namespace.clone(),

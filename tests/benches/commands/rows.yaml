@@ -122,6 +122,12 @@ one:
   - run: maille token revoke $(<id)
     before: maille token create -n shop -s host -o jsonpath={.id} > id
     prints: revoked
+  - run: maille maintenance start app-0-canary -n shop --reason test --wait 0s
+    after: &end-maintenance maille maintenance end app-0-canary -n shop --wait 0s
+    prints: is in maintenance
+  - run: *end-maintenance
+    before: maille maintenance start app-0-canary -n shop --reason test --wait 0s
+    prints: has left maintenance
   - {run: maille ca roots, prints: root}
   - run: maille ca revoked
     before: maille ca revoke spiffe://mesh.test/ns/edge/sa/caller --reason test --wait

@@ -100,14 +100,13 @@ async fn check_endpoints(cluster: &Cluster) -> anyhow::Result<()> {
 async fn measure_changes(west: &Cluster, east: &Cluster) -> anyhow::Result<()> {
     let local = Fleet::start(east, NAMESPACE, 1, "out/service-0.shop:80", "").await?;
     let remote = Fleet::start(west, NAMESPACE, 1, "out/service-0.clusterset.shop:80", "").await?;
-    let tls = identity::obtain(east, NAMESPACE, "late")
-        .await?
-        .tls(b"h2")?;
-    let channel = identity::channel(tls, east.controllers[0].address("xds")).await?;
-    let mut registration = RegistrationClient::new(channel);
     let (mut local_times, mut remote_times) = (Vec::new(), Vec::new());
     for number in 100..100 + CHANGES {
         let address = format!("127.8.0.{number}");
+        let host = identity::obtain(east, NAMESPACE, &format!("late-{number}")).await?;
+        let channel =
+            identity::channel(host.tls(b"h2")?, east.controllers[0].address("xds")).await?;
+        let mut registration = RegistrationClient::new(channel);
         let started = Instant::now();
         let arrival = async |fleet: &Fleet| {
             while !fleet.take_updates(0).iter().any(|it| it.contains(&address)) {

@@ -26,6 +26,8 @@ METHOD = "/demo.Greeter/Hello"
 # Longer than a first call, which must fetch its config, and shorter than the time that gRPC waits
 # for a missing resource.
 TIMEOUT_SECONDS = 10
+# An encoded HealthCheckResponse.
+SERVING = b"\x08\x01"
 WORKERS = 32
 # The polling interval for the xDS config. Each change lasts longer than this.
 POLL_SECONDS = 0.003
@@ -77,7 +79,9 @@ def serve(grpc, options):
         return encode(options.name, seen, decode(request, 1)[0])
 
     class Everything(grpc.GenericRpcHandler):
-        def service(self, _details):
+        def service(self, details):
+            if details.method == "/grpc.health.v1.Health/Check":
+                return grpc.unary_unary_rpc_method_handler(lambda *_: SERVING)
             return grpc.unary_unary_rpc_method_handler(respond)
 
     pool = futures.ThreadPoolExecutor(WORKERS)

@@ -13,6 +13,7 @@ mod telemetry;
 mod security;
 mod routing;
 mod resource_limits;
+mod fleet;
 mod gateway;
 mod generated;
 mod check;

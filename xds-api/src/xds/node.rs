@@ -18,6 +18,9 @@ pub const ENVOY_AGENT: &str = "envoy";
 /// The prefix of every gRPC library's `user_agent_name`.
 pub const GRPC_AGENTS: &str = "gRPC";
 
+/// The request header with which an agent marks an xDS stream that it opens in its client's name.
+pub const STAND_IN_HEADER: &str = "maille-stand-in";
+
 /// The highest feature level that this version supports. A native client reports it, and receives
 /// no configuration that needs a higher one.
 pub const LEVEL: u32 = 6;

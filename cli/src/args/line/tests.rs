@@ -29,7 +29,7 @@ fn all_flags_share_one_duration_syntax() {
     check("apply -f x --wait=1.5s", "wait: Some(1.5s)");
     check("ca log --since 7d", "since: Some(604800s)");
     check("ca revoke x --reason y --for 7d", "lifetime: Some(604800s)");
-    check("token create -s a --lifetime 7d", "lifetime: 604800 }");
+    check("token create -s a --lifetime 7d", "lifetime: 604800,");
     check("stat -t 1m30s", "time_window: 90 }");
     check("envoy run --config x --drain-time 1m30s", "drain_time: 90s");
     check("dev --outage 1m30s", "outage: 90,");
@@ -44,7 +44,7 @@ fn all_flags_share_one_duration_syntax() {
 fn bare_seconds_still_work() {
     check("status --timeout 5", "timeout: Some(5s)");
     check("check --wait 0", "wait: 0ns");
-    check("token create -s a --lifetime 600", "lifetime: 600 }");
+    check("token create -s a --lifetime 600", "lifetime: 600,");
     check("stat -t 30", "time_window: 30 }");
     check("dev --outage 5 --seconds 7", "outage: 5,");
 }
@@ -52,7 +52,7 @@ fn bare_seconds_still_work() {
 #[test]
 fn a_fraction_of_a_second_does_not_become_forever() {
     check("ca revoke x --reason y --for 500ms", "lifetime: Some(1s)");
-    check("token create -s a --lifetime 500ms", "lifetime: 1 }");
+    check("token create -s a --lifetime 500ms", "lifetime: 1,");
 }
 
 #[test]

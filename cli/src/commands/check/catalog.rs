@@ -412,17 +412,19 @@ checks! {
             verifies: "the controllers refuse no proxy with an unrevoked certificate"
             cause: "A proxy's certificate is too old to renew, or is from another mesh with this \
                 root. Or the proxy's feature level is below 5, or it claims a configuration that \
-                the controllers never had."
+                the controllers never had. Or a host may not register its name or its labels."
             remedy: "For an expired certificate, give the host a new token from `maille token \
                 create`, and restart its proxy. For a feature level below 5, upgrade the proxy, \
-                restart its pod, or roll the controllers back. The other causes may mean that the \
+                restart its pod, or roll the controllers back. For a name or labels, see \
+                docs/guides/fleets.md. The other causes may mean that the \
                 controllers have lost state, so follow the finding. See \
                 docs/guides/disaster-recovery.md."
         ProxiesConnected "proxies-connected"
             verifies: "every registered workload is connected"
             cause: "A registered workload has no connection to a controller that responded."
             remedy: "Start its proxy, or read in its log why it cannot connect. If a controller is \
-                down, fix that first."
+                down, fix that first. Remove a silent host that is gone with `maille delete \
+                workload`."
         ProxiesCurrent "proxies-current"
             verifies: "no proxy lags"
             cause: "A proxy has not acknowledged a change for more than 30 seconds."

@@ -7,6 +7,7 @@ mod signer;
 mod signer_access;
 mod rotation;
 mod external_renewal;
+mod join;
 mod reconcile;
 
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use tokio::sync::watch;
 
 use super::issuance_writer::IssuanceWriter;
 use super::issue::IssuingCa;
+use super::join_jwt::JoinKeys;
 use super::refusals::Refusals;
 use super::seal::Keyring;
 use super::secret_keys::KeySealer;
@@ -84,7 +86,8 @@ struct Inner {
     consensus: Arc<dyn Consensus>,
     issuance_writer: IssuanceWriter,
     rate_limiter: RateLimiter,
-    refusals: Refusals,
+    refusals: Arc<Refusals>,
+    join_keys: JoinKeys,
     server_tls: ServerTls,
     issuing: ArcSwapOption<IssuingCa>,
     state: watch::Sender<CaState>,
@@ -110,7 +113,8 @@ impl Authority {
             consensus,
             issuance_writer,
             rate_limiter: RateLimiter::new("certificates", certify::BURST),
-            refusals: Refusals::default(),
+            refusals: Arc::default(),
+            join_keys: JoinKeys::default(),
             server_tls,
             issuing: ArcSwapOption::empty(),
             state: watch::Sender::new(CaState::Waiting),
@@ -149,7 +153,7 @@ impl Authority {
     }
 
     /// Returns the proxies that this controller has recently refused.
-    pub fn refusals(&self) -> &Refusals {
+    pub fn refusals(&self) -> &Arc<Refusals> {
         &self.inner.refusals
     }
 

@@ -7,6 +7,7 @@ use rustls_pki_types::CertificateDer;
 use super::authority::ISSUER_LIFETIME;
 use super::csr::CsrError;
 use super::expired::ExpiredRenewalError;
+use super::join_jwt::JoinJwtError;
 use super::seal::SealError;
 use super::service_account::TokenReviewError;
 use super::tokens::TokenError;
@@ -34,6 +35,8 @@ pub enum IssueError {
     Token(#[from] TokenError),
     #[error(transparent)]
     TokenReview(#[from] TokenReviewError),
+    #[error(transparent)]
+    Jwt(#[from] JoinJwtError),
     /// The certificate has expired and cannot be renewed.
     #[error(transparent)]
     Expired(#[from] ExpiredRenewalError),

@@ -125,7 +125,7 @@ impl Refusals {
 impl Refusal {
     /// A new host can be denied for a moment, until it has registered.
     fn is_lasting(&self) -> bool {
-        self.proxy.reason() != Reason::Other
+        !matches!(self.proxy.reason(), Reason::Other | Reason::Unregistered)
             || self.expires >= self.since + REQUEST_TTL + SETTLE_TIME
     }
 

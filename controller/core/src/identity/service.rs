@@ -17,6 +17,7 @@ use xds_api::node::check_proxy_level;
 use super::authority::{Authority, CertifyInput, IssuedCertificate};
 use super::bootstrap_server::{SecretsRequestError, secrets_for_token};
 use super::issue::IssueError;
+use super::join_jwt::JoinJwtError;
 use super::service_account::TokenReviewError;
 use crate::consensus::ConsensusError;
 use crate::security::tls::Caller;
@@ -54,9 +55,14 @@ impl Identity for IdentityService {
                 "the mesh has no root CA yet; retry in a second",
             ));
         }
+        let retired = state.retired_roots().iter().rev();
+        let successors = retired.clone().chain(state.mesh().roots());
+        let cross_signed = successors.map(|root| root.cross_signed.clone());
         Ok(Response::new(BundleResponse {
             trust_domain: state.mesh().original_domain().to_owned(),
             roots: roots(&state),
+            retired_roots: retired.clone().map(|it| it.certificate.clone()).collect(),
+            cross_signed: cross_signed.filter(|der| !der.is_empty()).collect(),
         }))
     }
 
@@ -66,15 +72,17 @@ impl Identity for IdentityService {
     ) -> Result<Response<CertifyResponse>, Status> {
         let caller = request.extensions().get::<Caller>().cloned();
         let message = request.into_inner();
+        let remote = caller.as_ref().and_then(|caller| caller.remote);
         let input = CertifyInput {
             csr: &message.csr,
             token: &message.join_token,
+            jwt: &message.join_jwt,
+            source: remote.map(|remote| remote.ip()),
             account_token: &message.service_account_token,
             leaf: caller.as_ref().and_then(|caller| caller.leaf.as_deref()),
             expired: message.lapsed.as_ref(),
             workload: &message.workload,
         };
-        let remote = caller.as_ref().and_then(|caller| caller.remote);
         if let Err(outdated) = check_proxy_level((message.level != 0).then_some(message.level)) {
             info!(?remote, workload = message.workload, refusal = %outdated, "cannot issue a certificate");
             self.authority.record_outdated(input, outdated);
@@ -161,9 +169,11 @@ fn issue_status(error: &IssueError) -> Status {
     let text = error.to_string();
     match error {
         IssueError::Csr(_) | IssueError::InvalidWorkload(_) => Status::invalid_argument(text),
-        IssueError::TokenReview(TokenReviewError::Unavailable(_)) => Status::unavailable(text),
+        IssueError::TokenReview(TokenReviewError::Unavailable(_))
+        | IssueError::Jwt(JoinJwtError::NoKeys(_)) => Status::unavailable(text),
         IssueError::TokenReview(_)
         | IssueError::Token(_)
+        | IssueError::Jwt(_)
         | IssueError::Expired(_)
         | IssueError::NoCredentials
         | IssueError::PodGone(_)

@@ -6,6 +6,7 @@ mod external;
 mod grant;
 mod import;
 mod expired;
+mod join_terms;
 mod names;
 mod pods;
 mod rotation;
@@ -98,6 +99,7 @@ impl TestCa {
             namespace: "shop".to_owned(),
             service_account: "web".to_owned(),
             lifetime_seconds: 0,
+            terms: None,
         };
         change(&mut spec);
         let (token, join_token) = new_token(&self.cluster.current(), &spec).unwrap();
@@ -129,6 +131,8 @@ impl TestCa {
                 leaf: None,
                 expired: None,
                 workload: "shop/web-1",
+                jwt: "",
+                source: None,
             })
             .await
     }
@@ -143,6 +147,8 @@ impl TestCa {
                 leaf,
                 expired: None,
                 workload: "shop/web-1",
+                jwt: "",
+                source: None,
             })
             .await
     }

@@ -1,20 +1,35 @@
-//! Join tokens: single-use, bound to one identity, and stored in the cluster only as a hash.
+//! Join tokens: bound to one identity, and stored in the cluster only as a hash.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use xds_api::join_token::JoinToken;
+use xds_api::maille::v1::JoinTerms;
 use xds_api::spiffe::{SpiffeId, TrustDomain};
 
-use super::{controller_identity, now};
+use super::{controller_identity, join_terms, now};
 use crate::security::pki;
-use controller_model::{InvalidToken, IssuanceRecord, State, TokenPurpose, TokenRecord};
+use controller_model::{InvalidToken, IssuanceRecord, Root, State, TokenPurpose, TokenRecord};
 
 /// Bytes of randomness in a token's secret.
 const SECRET_LEN: usize = 32;
-const DEFAULT_LIFETIME: i64 = 3600;
-/// An older token should be replaced rather than kept around.
-const MAX_LIFETIME: i64 = 30 * 86_400;
+const DAY: i64 = 86_400;
+/// An older single-use token should be replaced rather than kept around.
+const SINGLE_USE: Lifetimes = Lifetimes {
+    default: 3600,
+    max: 30 * DAY,
+};
+/// A reusable token must last as long as the image that holds it.
+const REUSABLE: Lifetimes = Lifetimes {
+    default: 30 * DAY,
+    max: 3_650 * DAY,
+};
+
+/// The lifetimes of one kind of token, in seconds.
+struct Lifetimes {
+    default: i64,
+    max: i64,
+}
 
 /// Why a join token is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -31,7 +46,7 @@ pub enum TokenError {
         ago: i64,
     },
     #[error(
-        "the join token {id} was already used (by {by}), and tokens are single-use. Create a new \
+        "the join token {id} was already used (by {by}), and is single-use. Create a new \
          one with `maille token create`. If that use was unexpected, revoke the certificate that \
          it obtained"
     )]
@@ -46,6 +61,8 @@ pub enum TokenError {
          `maille token create`"
     )]
     RootMismatch(String),
+    #[error("the join token {id} does not admit this host: {reason}")]
+    NotAdmitted { id: String, reason: String },
     /// The cluster is still bootstrapping.
     #[error("the cluster has no root CA yet; the leader creates it after the first election")]
     NoRoot,
@@ -55,15 +72,17 @@ pub enum TokenError {
 }
 
 /// Parameters of a new join token.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct TokenSpec {
     pub purpose: TokenPurpose,
     /// For workload tokens only.
     pub namespace: String,
     /// For workload tokens only.
     pub service_account: String,
-    /// 0 selects the default of one hour.
+    /// 0 selects the default.
     pub lifetime_seconds: u32,
+    /// For workload tokens only.
+    pub terms: Option<JoinTerms>,
 }
 
 /// Creates a token. Returns the record to propose and the join token, which is shown only once.
@@ -72,12 +91,22 @@ pub fn new_token(state: &State, spec: &TokenSpec) -> Result<(TokenRecord, JoinTo
     if roots.is_empty() {
         return Err(TokenError::NoRoot);
     }
+    if let Some(terms) = &spec.terms {
+        if spec.purpose != TokenPurpose::Workload {
+            let message = "only a workload's token can have labels, networks or several hosts";
+            return Err(TokenError::Request(message.to_owned()));
+        }
+        join_terms::validate(state, terms).map_err(TokenError::Request)?;
+    }
+    let is_reusable = spec.terms.as_ref().is_some_and(|it| it.max_hosts > 0);
+    let lifetimes = if is_reusable { REUSABLE } else { SINGLE_USE };
     let lifetime = match i64::from(spec.lifetime_seconds) {
-        0 => DEFAULT_LIFETIME,
-        seconds if seconds <= MAX_LIFETIME => seconds,
+        0 => lifetimes.default,
+        seconds if seconds <= lifetimes.max => seconds,
         seconds => {
             return Err(TokenError::Request(format!(
-                "a lifetime of {seconds} s is too long; the maximum is 30 days"
+                "a lifetime of {seconds} s is too long; the maximum is {} days",
+                lifetimes.max / DAY
             )));
         }
     };
@@ -105,6 +134,7 @@ pub fn new_token(state: &State, spec: &TokenSpec) -> Result<(TokenRecord, JoinTo
         purpose: spec.purpose as i32,
         spiffe_id: spiffe_id.clone(),
         expires_at,
+        terms: spec.terms.clone().map(Box::new),
         ..TokenRecord::default()
     };
     let join_token = JoinToken {
@@ -159,7 +189,10 @@ pub(super) fn validate(
             ago: now - stored.expires_at,
         });
     }
-    let roots = root_fingerprints(state);
+    let mut roots = root_fingerprints(state);
+    if stored.is_reusable() {
+        roots.extend(state.retired_roots().iter().map(Root::sha256));
+    }
     let pinned = &join_token.roots_sha256;
     if !pinned.iter().any(|hash| roots.contains(hash)) {
         return Err(TokenError::RootMismatch(join_token.id.clone()));

@@ -24,7 +24,7 @@ const MEDIA_TYPES: &str = "application/json, application/jwk-set+json";
 /// A failed download.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot fetch {url}: {reason}")]
-pub(super) struct FetchError {
+pub(crate) struct FetchError {
     url: String,
     reason: FetchFailure,
 }
@@ -77,7 +77,7 @@ struct DiscoveryDocument {
 }
 
 /// Downloads the keys of a source, and returns them as a canonical JWK Set.
-pub(super) async fn fetch_keys(
+pub(crate) async fn fetch_keys(
     settings: &JwtSettings,
     source: &KeySource,
 ) -> Result<String, FetchError> {

@@ -1,4 +1,4 @@
-//! Lease expiry. The leader checks the lease table every second and proposes removals in batches.
+//! Lease expiry. The leader checks the lease table every second, and proposes changes in batches.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
@@ -6,19 +6,21 @@ use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 use xds_api::maille::v1::LeaseId;
 
+use super::expiry::{self, Expiry};
 use super::table::{LeaseKey, LeaseTable};
 use crate::consensus::{Consensus, LeaseSink};
+use crate::security::pki::now;
 use crate::util::supervise::Stage;
 use crate::util::telemetry::Metrics;
-use controller_model::command::{InstanceRemoval, RemoveInstances};
+use controller_model::command::{ForgetHosts, MarkSilent, RemoveInstances};
 use controller_model::{Command, Name, Proposal};
 
 /// A fraction of a lease, and still cheap with tens of thousands of instances.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Removals per log entry.
+/// Hosts per log entry.
 const BATCH_SIZE: usize = 256;
 
 /// This controller's lease table, in effect while it is the leader. Cheap to clone.
@@ -39,8 +41,7 @@ impl Leases {
     pub fn new(metrics: &Metrics) -> Self {
         let (retained, expired) = (Gauge::default(), Counter::default());
         metrics.register(|registry| {
-            let text =
-                "Instances whose lease has expired but that are retained because too many leases expired at once";
+            let text = "Hosts whose lease has expired, but that stay registered as silent";
             registry.register("leases_held", text, retained.clone());
             let text = "Instances removed because their lease expired";
             registry.register("leases_ended", text, expired.clone());
@@ -55,10 +56,22 @@ impl Leases {
         }
     }
 
-    /// Spawns the expiry task, which runs until the stage stops.
-    pub fn start(&self, stage: &Stage, consensus: Arc<dyn Consensus>, controller: &str) {
-        let author = format!("controller {controller}");
-        stage.spawn_until_stopped("leases", run(self.clone(), consensus, author));
+    /// Spawns the expiry task, which runs until the stage stops. `grace` is how long an expired
+    /// certificate can be renewed.
+    pub fn start(
+        &self,
+        stage: &Stage,
+        consensus: Arc<dyn Consensus>,
+        controller: &str,
+        grace: Duration,
+    ) {
+        let task = ExpiryTask {
+            leases: self.clone(),
+            consensus,
+            author: format!("controller {controller}"),
+            grace,
+        };
+        stage.spawn_until_stopped("leases", task.run());
     }
 
     /// Gives every instance a full lease, because this controller may not receive its renewals.
@@ -68,34 +81,6 @@ impl Leases {
 
     fn table(&self) -> MutexGuard<'_, LeaseTable> {
         self.inner.table.lock()
-    }
-
-    /// Checks for expired leases and returns the removals to propose.
-    fn collect_expired(&self, consensus: &dyn Consensus, now: Instant) -> Vec<RemoveInstances> {
-        let state = consensus.state().borrow().clone();
-        let expiry = self.table().expire(state.mesh(), now);
-        let retained = i64::try_from(expiry.retained).unwrap_or(i64::MAX);
-        log_mass_expiry(self.inner.retained.set(retained), retained);
-        let removal = |lease: &LeaseKey| InstanceRemoval {
-            name: lease.name.clone(),
-            generation: lease.generation,
-        };
-        let batch = |leases: &[LeaseKey]| RemoveInstances {
-            removals: leases.iter().map(removal).collect(),
-        };
-        expiry.expired.chunks(BATCH_SIZE).map(batch).collect()
-    }
-}
-
-/// Logs when the mass-expiry guard starts and stops retaining instances.
-fn log_mass_expiry(before: i64, held: i64) {
-    match (before, held) {
-        (0, 1..) => error!(
-            held,
-            "too many leases expired at once; the instances are retained. Check that sidecars can reach the controllers, and check the controllers' clocks"
-        ),
-        (1.., 0) => info!("normal lease expiry has resumed"),
-        _ => {}
     }
 }
 
@@ -118,50 +103,102 @@ impl LeaseSink for Leases {
     }
 }
 
-async fn run(leases: Leases, consensus: Arc<dyn Consensus>, author: String) {
-    let mut is_leader = consensus.leader_watch();
-    loop {
-        leases.table().clear();
-        leases.inner.retained.set(0);
-        if is_leader.wait_for(|is_leader| *is_leader).await.is_err() {
-            return;
-        }
-        tokio::select! {
-            lost = is_leader.wait_for(|is_leader| !*is_leader) => if lost.is_err() { return },
-            () = expire_loop(&leases, consensus.as_ref(), &author) => {}
-        }
-    }
+struct ExpiryTask {
+    leases: Leases,
+    consensus: Arc<dyn Consensus>,
+    author: String,
+    grace: Duration,
 }
 
-async fn expire_loop(leases: &Leases, consensus: &dyn Consensus, author: &str) {
-    let mut ticker = tokio::time::interval(EXPIRY_INTERVAL);
-    ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        ticker.tick().await;
-        for batch in leases.collect_expired(consensus, Instant::now()) {
-            let count = batch.removals.len() as u64;
-            let removals = batch.removals.iter();
-            let names: Vec<String> = removals.map(|removal| removal.name.to_string()).collect();
-            let proposal = Proposal {
-                author: author.to_owned(),
-                client: String::new(),
-                sequence: 0,
-                time_millis: 0,
-                command: Command::RemoveInstances(batch),
-            };
-            // A removal that fails is found again by the next check.
-            match consensus.propose(proposal).await {
-                Ok(_) => {
-                    leases.inner.expired.inc_by(count);
-                    info!(
-                        instances = names.join(" "),
-                        "leases expired; removed the instances from the mesh"
-                    );
-                }
-                Err(error) => {
-                    warn!(failure = %error, count, "cannot remove instances whose lease has expired")
-                }
+impl ExpiryTask {
+    async fn run(self) {
+        let mut is_leader = self.consensus.leader_watch();
+        loop {
+            self.leases.table().clear();
+            self.leases.inner.retained.set(0);
+            if is_leader.wait_for(|is_leader| *is_leader).await.is_err() {
+                return;
+            }
+            tokio::select! {
+                lost = is_leader.wait_for(|is_leader| !*is_leader) => if lost.is_err() { return },
+                () = self.lead() => {}
             }
         }
     }
+
+    async fn lead(&self) {
+        let mut ticker = tokio::time::interval(EXPIRY_INTERVAL);
+        ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            ticker.tick().await;
+            let state = self.consensus.state().borrow().clone();
+            let expiry = expiry::check(&mut self.leases.table(), &state, Instant::now(), now());
+            let certified_before = now().saturating_sub_unsigned(self.grace.as_secs());
+            let hosts = expiry::forgotten_hosts(&state, certified_before);
+            let hosts: Vec<_> = hosts.take(BATCH_SIZE).cloned().collect();
+            drop(state);
+
+            self.commit(expiry).await;
+            if !hosts.is_empty() {
+                let forgotten = ForgetHosts {
+                    hosts,
+                    certified_before,
+                };
+                self.propose(Command::ForgetHosts(forgotten)).await;
+            }
+        }
+    }
+
+    async fn commit(&self, expiry: Expiry) {
+        let metrics = &self.leases.inner;
+        let retained = i64::try_from(expiry.retained).unwrap_or(i64::MAX);
+        metrics.retained.set(retained);
+        for batch in expiry.removed.chunks(BATCH_SIZE) {
+            let removals = batch.to_vec();
+            if self
+                .propose(Command::RemoveInstances(RemoveInstances { removals }))
+                .await
+            {
+                metrics.expired.inc_by(batch.len() as u64);
+                let instances = join_names(batch.iter().map(|host| &host.name));
+                info!(
+                    instances,
+                    "leases expired; removed the instances from the mesh"
+                );
+            }
+        }
+        for batch in expiry.marked.chunks(BATCH_SIZE) {
+            let hosts = batch.to_vec();
+            if self
+                .propose(Command::MarkSilent(MarkSilent { hosts }))
+                .await
+            {
+                let instances = join_names(batch.iter().map(|host| &host.name));
+                warn!(
+                    instances,
+                    "leases expired; the instances stay registered as silent"
+                );
+            }
+        }
+    }
+
+    /// Returns whether the command was committed. If not, the next check finds its hosts again.
+    async fn propose(&self, command: Command) -> bool {
+        let proposal = Proposal {
+            author: self.author.clone(),
+            client: String::new(),
+            sequence: 0,
+            time_millis: 0,
+            command,
+        };
+        let result = self.consensus.propose(proposal).await;
+        if let Err(failure) = &result {
+            warn!(%failure, "cannot record the expiry of hosts");
+        }
+        result.is_ok()
+    }
+}
+
+fn join_names<'a>(names: impl Iterator<Item = &'a Name>) -> String {
+    Vec::from_iter(names.map(Name::to_string)).join(" ")
 }

@@ -5,10 +5,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 use tracing::info;
-use xds_api::application_ports::MAX_REDIRECTED_PORTS_LEN;
-use xds_api::maille::v1 as wire;
+use xds_api::maille::v1::refused_proxy::Reason;
 use xds_api::maille::v1::registration_server::{Registration, RegistrationServer};
 use xds_api::maille::v1::{
     RegisterRequest, RegisterResponse, RenewRequest, RenewResponse, WithdrawRequest,
@@ -17,23 +16,21 @@ use xds_api::maille::v1::{
 use xds_api::spiffe::SpiffeId;
 
 use super::renewals::RenewalBatcher;
+use super::wire::{parse_instance, validate_request};
 use super::{LEASE_TTL, addresses};
 use crate::consensus::{Consensus, accepted};
+use crate::identity::Refusals;
 use crate::security::pki::CertificateInfo;
 use crate::security::tls::Caller;
 use crate::util::rate_limit::RateLimiter;
 use crate::util::supervise::Stage;
 use crate::util::telemetry::Metrics;
 use controller_model::command::{InstanceRemoval, RemoveInstances};
-use controller_model::{
-    ApplyResult, Command, EnvoyListeners, Health, Instance, InstancePort, MeshMode, Name, Proposal,
-    Protocol, State,
-};
+use controller_model::upgrade::HOSTS_LEVEL;
+use controller_model::{ApplyResult, Command, HostKey, Instance, Name, Proposal, State};
 
 /// Fits an instance with 256 ports and 64 labels. Every controller stores it.
 const MAX_REQUEST_BYTES: usize = 64 * 1024;
-/// The length limit of a Kubernetes pod name (RFC 1123 subdomain).
-const MAX_NAME_LEN: usize = 253;
 /// Per-workload burst of registrations and withdrawals, each of which is a log entry. A workload
 /// needs two per start and one per health change.
 const WRITE_BURST: u32 = 128;
@@ -52,6 +49,7 @@ pub struct RegistrationService {
     renewals: RenewalBatcher,
     write_limiter: Arc<RateLimiter>,
     instance_limiter: Arc<RateLimiter>,
+    pub(super) refusals: Arc<Refusals>,
     pub(super) in_pod: bool,
 }
 
@@ -61,10 +59,12 @@ impl RegistrationService {
     pub fn server(
         stage: &Stage,
         consensus: Arc<dyn Consensus>,
+        refusals: Arc<Refusals>,
         in_pod: bool,
         metrics: &Metrics,
     ) -> RegistrationServer<Self> {
         let mut service = Self::new(stage, consensus);
+        service.refusals = refusals;
         service.in_pod = in_pod;
         service.write_limiter.register_metrics(metrics);
         service.instance_limiter.register_metrics(metrics);
@@ -77,6 +77,7 @@ impl RegistrationService {
             consensus,
             write_limiter: Arc::new(RateLimiter::new("registrations", WRITE_BURST)),
             instance_limiter: Arc::new(RateLimiter::new("instances", INSTANCE_BURST)),
+            refusals: Arc::default(),
             in_pod: false,
         }
     }
@@ -125,8 +126,8 @@ impl RegistrationService {
         accepted(self.consensus.propose(proposal).await?)
     }
 
-    /// Returns whether the instance is registered with this identity and generation. Confirms a
-    /// negative result with a consistent read, as the local state may lag.
+    /// Returns whether the instance is registered with this identity and generation, and is not
+    /// silent. Confirms a negative result with a consistent read, as the local state may lag.
     async fn is_registered(
         &self,
         caller: &SpiffeId,
@@ -137,25 +138,79 @@ impl RegistrationService {
             state.mesh().instances().get(name).is_some_and(|entry| {
                 entry.instance.generation == generation
                     && entry.instance.identity == caller.as_str()
+                    && entry.instance.silence.is_none()
             })
         };
         Ok(contains(&self.state()) || contains(&*self.consensus.read().await?))
     }
 
-    /// Requires a `Workload` with the host's name in a Kubernetes namespace. There, write access to
-    /// the namespace decides what backs a service, not possession of a pod's certificate. `apply`
-    /// checks that the service account matches.
-    async fn check_host(&self, caller: &SpiffeId, name: &Name) -> Result<(), Status> {
-        let is_expected = |state: &State| state.mesh().accepts_host(name);
+    /// Requires a `Workload` for the host or its group in a Kubernetes namespace. There, write
+    /// access to the namespace decides what backs a service, not possession of a pod's certificate.
+    /// `apply` checks that the service account matches.
+    async fn check_host(
+        &self,
+        caller: &SpiffeId,
+        leaf: &CertificateInfo,
+        name: &Name,
+    ) -> Result<(), Status> {
+        let account = caller.service_account().unwrap_or_default();
+        let is_expected = |state: &State| {
+            let mesh = state.mesh();
+            mesh.accepts_host(name)
+                || (!leaf.is_pod() && mesh.accepts_group(&name.namespace, account))
+        };
         // The `Workload` may have been written just now.
         if is_expected(&self.state()) || is_expected(&*self.consensus.read().await?) {
             return Ok(());
         }
         Err(Status::failed_precondition(format!(
-            "namespace {} is managed by Kubernetes, so a host needs a Workload {name} with `serviceAccount: {}`; apply one in Kubernetes",
+            "namespace {} is managed by Kubernetes, so a host needs a Workload {name} with `serviceAccount: {account}`, or one with that and `group: true`; apply one in Kubernetes",
             name.namespace,
-            caller.service_account().unwrap_or_default()
         )))
+    }
+
+    /// Writes an instance, and returns the mesh index.
+    async fn write_instance(
+        &self,
+        context: WriteContext<'_>,
+        leaf: &CertificateInfo,
+        instance: Instance,
+        source: Option<IpAddr>,
+    ) -> Result<u64, Status> {
+        check_name(&self.state(), context.caller, leaf, context.name)?;
+        self.check_host(context.caller, leaf, context.name).await?;
+        addresses::check(&self.state(), &instance, source)?;
+
+        let is_new = !self.state().mesh().instances().contains_key(context.name);
+        if is_new {
+            self.instance_limiter
+                .try_acquire(&leaf.holder(), INSTANCE_REFILL, Instant::now())?;
+        }
+        // Write even if the local state matches: it may be stale, and an older request may be in
+        // flight.
+        let applied = self.propose(context, Command::Register(instance)).await;
+        if is_new && applied.is_err() {
+            // Refund the token, so that retries while there is no leader do not delay the
+            // registration.
+            self.instance_limiter.refund(&leaf.holder());
+        }
+        Ok(applied?.index)
+    }
+
+    /// Lists a refused host for `maille check`, unless its own successor has replaced it.
+    fn report_refusal(&self, leaf: &CertificateInfo, refused: &Instance, status: &Status) {
+        let state = self.state();
+        let is_reloaded = state.mesh().instance(&refused.name).is_some_and(|current| {
+            current.generation > refused.generation
+                && current.addresses == refused.addresses
+                && current.mesh_port == refused.mesh_port
+        });
+        let needs_operator = [Code::FailedPrecondition, Code::PermissionDenied];
+        if needs_operator.contains(&status.code()) && !is_reloaded {
+            let detail = format!("at {}: {}", refused.addresses.join(", "), status.message());
+            self.refusals
+                .record(&state, leaf, Reason::Unregistered, &detail);
+        }
     }
 
     fn renew_lease(&self, name: &Name, generation: u64) -> Result<(), Status> {
@@ -195,7 +250,9 @@ impl Registration for RegistrationService {
         &self,
         request: Request<RegisterRequest>,
     ) -> Result<Response<RegisterResponse>, Status> {
-        let (caller, limit_key) = (self.authorize_write(&request)?, rate_limit_key(&request));
+        let caller = self.authorize_write(&request)?;
+        let leaf = Caller::leaf_from(request.extensions()).cloned();
+        let leaf = leaf.unwrap_or_default();
         let (source, remote) = (self.source(&request), remote_address(&request));
         let RegisterRequest {
             instance,
@@ -204,39 +261,27 @@ impl Registration for RegistrationService {
         } = request.into_inner();
         let instance = instance.ok_or_else(|| Status::invalid_argument("`instance` is missing"))?;
         validate_request(&caller, &instance.namespace, &instance.name, generation)?;
-        let mut instance = parse_instance(instance, &caller, generation)?;
+        let level = self.state().mesh().level();
+        let mut instance = parse_instance(instance, &caller, generation, level)?;
         let verified = instance.ip_addresses().find(|it| Some(*it) == remote);
         instance.verified_address = verified.map(|it| it.to_string()).unwrap_or_default();
         let name = instance.name.clone();
-        self.check_host(&caller, &name).await?;
-        addresses::check(&self.state(), &instance, source)?;
-        let is_new = !self.state().mesh().instances().contains_key(&name);
-        if is_new {
-            self.instance_limiter
-                .try_acquire(&limit_key, INSTANCE_REFILL, Instant::now())?;
-        }
         let context = WriteContext {
             caller: &caller,
             name: &name,
             generation,
             sequence,
         };
-        // Write even if the local state matches: it may be stale, and an older request may be in
-        // flight.
-        let applied = self.propose(context, Command::Register(instance)).await;
-        if is_new && applied.is_err() {
-            // Refund the token, so that retries while there is no leader do not delay the
-            // registration.
-            self.instance_limiter.refund(&limit_key);
-        }
-        let applied = applied?;
-        info!(instance = %name, identity = %caller, generation, index = applied.index, "registered");
+        let written = self.write_instance(context, &leaf, instance.clone(), source);
+        let written = written.await;
+        let index = written.inspect_err(|status| self.report_refusal(&leaf, &instance, status))?;
+        info!(instance = %name, identity = %caller, generation, index, "registered");
         self.renew_lease(&name, generation)?;
         Ok(Response::new(RegisterResponse {
             lease_seconds: lease_seconds(),
-            index: applied.index,
+            index,
             controllers: self.controllers(),
-            feature_level: self.state().mesh().level(),
+            feature_level: level,
         }))
     }
 
@@ -350,95 +395,24 @@ fn authenticate<T>(request: &Request<T>, state: &State) -> Result<SpiffeId, Stat
     Ok(id)
 }
 
+/// Requires the name in the caller's certificate, which decides the labels that the host gets.
+fn check_name(
+    state: &State,
+    caller: &SpiffeId,
+    leaf: &CertificateInfo,
+    name: &Name,
+) -> Result<(), Status> {
+    let claimed = HostKey::new(name, caller.as_str());
+    if state.mesh().level() < HOSTS_LEVEL || state.may_claim(&leaf.common_name, &claimed) {
+        return Ok(());
+    }
+    Err(Status::permission_denied(format!(
+        "the certificate is for the workload {:?}, and may not register {name}; set `workload.name` to that name, or restart the sidecar with a new join token",
+        leaf.common_name
+    )))
+}
+
 fn rate_limit_key<T>(request: &Request<T>) -> String {
     let leaf = Caller::leaf_from(request.extensions());
     leaf.map(CertificateInfo::holder).unwrap_or_default()
-}
-
-/// Validates the name and generation, and restricts the caller to its certificate's namespace.
-fn validate_request(
-    caller: &SpiffeId,
-    namespace: &str,
-    name: &str,
-    generation: u64,
-) -> Result<(), Status> {
-    if caller.namespace() != Some(namespace) {
-        return Err(Status::permission_denied(format!(
-            "{caller} may not register the workload {namespace}/{name}: its certificate is for \
-             namespace {}; set `workload.namespace` to that namespace, or get a token for \
-             {namespace}",
-            caller.namespace().unwrap_or_default()
-        )));
-    }
-    // The name appears in logs and in resource names.
-    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
-    if !(1..=MAX_NAME_LEN).contains(&name.len()) || !name.bytes().all(is_valid) {
-        return Err(Status::invalid_argument(format!(
-            "a workload name must be 1 to {MAX_NAME_LEN} characters of a-z, A-Z, 0-9, '-', '.' and '_'; choose another `workload.name`"
-        )));
-    }
-    if generation == 0 {
-        return Err(Status::invalid_argument(
-            "`generation` is 0; use a number that increases with each start of the process",
-        ));
-    }
-    Ok(())
-}
-
-/// Requires mTLS, because clients receive the instance as registered. Without a mesh port they
-/// would reject all endpoints of its services. In plaintext they would connect, unauthenticated, to
-/// any address that it gives, including their own loopback.
-fn validate_mesh_mode(mesh: MeshMode, mesh_port: u32) -> Result<(), Status> {
-    let missing = match mesh {
-        MeshMode::None => "`mesh` is missing: only workloads that support mutual TLS can register",
-        MeshMode::Native | MeshMode::Envoy if mesh_port == 0 => {
-            "`mesh_port` is missing: clients need it to connect to this workload"
-        }
-        MeshMode::Native | MeshMode::Envoy | MeshMode::Grpc => return Ok(()),
-    };
-    Err(Status::invalid_argument(missing))
-}
-
-fn parse_instance(
-    instance: wire::Instance,
-    caller: &SpiffeId,
-    generation: u64,
-) -> Result<Instance, Status> {
-    let unknown =
-        |field: &str, number: i32| Status::invalid_argument(format!("unknown {field}: {number}"));
-    let mesh = MeshMode::try_from(instance.mesh);
-    let mesh = mesh.map_err(|_| unknown("mesh mode", instance.mesh))?;
-    validate_mesh_mode(mesh, instance.mesh_port)?;
-    let ports = instance.ports.into_iter().map(|port| {
-        Protocol::try_from(port.protocol).map_err(|_| unknown("protocol", port.protocol))?;
-        Health::try_from(port.health).map_err(|_| unknown("health", port.health))?;
-        Ok(InstancePort {
-            name: port.name,
-            port: port.port,
-            protocol: port.protocol,
-            health: port.health,
-            app_address: port.application,
-        })
-    });
-    Ok(Instance {
-        name: Name::new(instance.namespace, instance.name),
-        addresses: instance.addresses,
-        labels: instance.labels.into_iter().collect(),
-        ports: ports.collect::<Result<_, Status>>()?,
-        mesh: instance.mesh,
-        mesh_port: instance.mesh_port,
-        redirected_ports: Some(instance.redirected_ports)
-            .filter(|ports| ports.len() <= MAX_REDIRECTED_PORTS_LEN)
-            .unwrap_or_default(),
-        locality: instance.locality,
-        identity: caller.to_string(),
-        generation,
-        envoy: instance.envoy.map(|listeners| {
-            Box::new(EnvoyListeners {
-                mesh: listeners.mesh,
-                outbound: listeners.outbound,
-            })
-        }),
-        ..Instance::default()
-    })
 }

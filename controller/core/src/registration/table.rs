@@ -4,16 +4,10 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use super::LEASE_TTL;
-use controller_model::{Mesh, Name};
+use controller_model::{Instance, Mesh, Name};
 
-/// This many leases may always expire together, because a dead host takes a few workloads with it.
-const MIN_EXPIRY_BUDGET: usize = 3;
-/// The share of instances that may expire within one lease period. More than that suggests an
-/// outage of the control plane, its network or its clock, which must never empty the mesh's
-/// endpoints.
-const MAX_EXPIRY_PERCENT: usize = 30;
-/// After this long a mass expiry is accepted, if at least as many other instances keep renewing.
-const RETAIN_FOR: Duration = Duration::from_secs(3 * LEASE_TTL.as_secs());
+/// A host renews after a third of its lease. A longer gap than this is an interruption.
+const MAX_RENEWAL_GAP: Duration = Duration::from_secs(LEASE_TTL.as_secs() / 2);
 /// A longer gap between checks means that the process stalled, so no renewals could be received.
 const STALL_THRESHOLD: Duration = Duration::from_secs(4);
 
@@ -24,24 +18,52 @@ pub(super) struct LeaseKey {
     pub(super) generation: u64,
 }
 
-/// The result of an expiry check.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct ExpiredLeases {
-    /// The leases whose instances should be removed.
-    pub(super) expired: Vec<LeaseKey>,
-    /// The number of expired leases retained by the mass-expiry guard.
-    pub(super) retained: usize,
+impl LeaseKey {
+    pub(super) fn of(instance: &Instance) -> Self {
+        Self {
+            name: instance.name.clone(),
+            generation: instance.generation,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Lease {
+    expires_at: Instant,
+    /// `None` until this leader has received a renewal.
+    renewed_at: Option<Instant>,
+    /// The first renewal after the last interruption.
+    resumed_at: Option<Instant>,
+}
+
+impl Lease {
+    fn granted(now: Instant) -> Self {
+        Self {
+            expires_at: now + LEASE_TTL,
+            renewed_at: None,
+            resumed_at: None,
+        }
+    }
+
+    fn is_interrupted(&self, now: Instant) -> bool {
+        match self.renewed_at {
+            Some(renewed_at) => now - renewed_at > MAX_RENEWAL_GAP,
+            None => now + LEASE_TTL - self.expires_at > MAX_RENEWAL_GAP,
+        }
+    }
+
+    /// After a partition, the first host that returns must not replace those that follow it.
+    fn is_steady(&self, now: Instant) -> bool {
+        let is_settled = self.resumed_at.is_none_or(|at| now - at >= LEASE_TTL);
+        self.renewed_at.is_some() && !self.is_interrupted(now) && is_settled
+    }
 }
 
 /// The leases of all self-registered instances. An instance gets a full lease when first seen. A
 /// new leader starts with an empty table, so an election never causes an expiry.
 #[derive(Debug, Default)]
 pub(super) struct LeaseTable {
-    expires_at: HashMap<LeaseKey, Instant>,
-    /// When each recent expiry was last reported. The instance may remain if its removal failed.
-    recently_expired: HashMap<LeaseKey, Instant>,
-    /// When the mass-expiry guard started to retain leases.
-    retained_since: Option<Instant>,
+    leases: HashMap<LeaseKey, Lease>,
     last_check: Option<Instant>,
     /// Whether the next check gives every instance a full lease.
     is_extension_due: bool,
@@ -49,12 +71,27 @@ pub(super) struct LeaseTable {
 
 impl LeaseTable {
     /// Renews a lease, even an unknown one. The mesh decides whether the instance exists.
-    pub(super) fn renew(&mut self, lease: LeaseKey, now: Instant) {
-        self.expires_at.insert(lease, now + LEASE_TTL);
+    pub(super) fn renew(&mut self, key: LeaseKey, now: Instant) {
+        let lease = self.leases.entry(key).or_insert(Lease::granted(now));
+        if lease.is_interrupted(now) {
+            lease.resumed_at = Some(now);
+        }
+        lease.renewed_at = Some(now);
+        lease.expires_at = now + LEASE_TTL;
     }
 
-    pub(super) fn contains(&self, lease: &LeaseKey) -> bool {
-        self.expires_at.contains_key(lease)
+    pub(super) fn contains(&self, key: &LeaseKey) -> bool {
+        self.leases.contains_key(key)
+    }
+
+    /// Returns whether a host keeps renewing its lease, which shows that hosts can reach the leader.
+    pub(super) fn is_steady(&self, key: &LeaseKey, now: Instant) -> bool {
+        self.leases.get(key).is_some_and(|it| it.is_steady(now))
+    }
+
+    /// Returns whether any host keeps renewing its lease.
+    pub(super) fn is_any_steady(&self, now: Instant) -> bool {
+        self.leases.values().any(|lease| lease.is_steady(now))
     }
 
     /// Makes the next check give every instance a full lease.
@@ -67,63 +104,31 @@ impl LeaseTable {
         *self = Self::default();
     }
 
-    /// Syncs the table with the mesh and returns the leases that have expired at `now`.
-    pub(super) fn expire(&mut self, mesh: &Mesh, now: Instant) -> ExpiredLeases {
+    /// Syncs the table with the mesh, and returns the hosts whose lease has expired at `now`.
+    pub(super) fn expired<'a>(&mut self, mesh: &'a Mesh, now: Instant) -> Vec<&'a Instance> {
         let gap = self.last_check.map(|last| now.duration_since(last));
         let has_stalled = gap.is_some_and(|gap| gap > STALL_THRESHOLD);
         if std::mem::take(&mut self.is_extension_due) || has_stalled {
-            for deadline in self.expires_at.values_mut() {
-                *deadline = now + LEASE_TTL;
+            for lease in self.leases.values_mut() {
+                lease.expires_at = now + LEASE_TTL;
             }
         }
         self.last_check = Some(now);
-        let mut current = HashMap::with_capacity(self.expires_at.len());
-        let mut expired = Vec::new();
-        let instances = mesh.instances().iter();
-        // Pods have no leases, because Kubernetes reports their deletion.
-        for (name, entry) in instances.filter(|(_, entry)| entry.instance.source.is_none()) {
-            let lease = LeaseKey {
-                name: name.clone(),
-                generation: entry.instance.generation,
-            };
-            let known = self.expires_at.get(&lease).copied();
-            let deadline = known.unwrap_or(now + LEASE_TTL);
-            if deadline <= now {
-                expired.push(lease.clone());
-            }
-            current.insert(lease, deadline);
-        }
-        self.expires_at = current;
-        self.limit_mass_expiry(expired, now)
-    }
 
-    /// The mass-expiry guard. It counts over a full lease period, because renewals are spread out
-    /// and an outage's leases expire gradually.
-    fn limit_mass_expiry(&mut self, mut expired: Vec<LeaseKey>, now: Instant) -> ExpiredLeases {
-        self.recently_expired
-            .retain(|_, at| now.duration_since(*at) <= LEASE_TTL);
-        let removed = self.recently_expired.keys();
-        let removed = removed.filter(|lease| !self.expires_at.contains_key(lease));
-        let recent = removed.count();
-        let total = self.expires_at.len() + recent;
-        let budget = MIN_EXPIRY_BUDGET.max(total * MAX_EXPIRY_PERCENT / 100);
-        if recent + expired.len() > budget {
-            let since = *self.retained_since.get_or_insert(now);
-            let live = self.expires_at.len() - expired.len();
-            if now.duration_since(since) < RETAIN_FOR || live < expired.len() {
-                return ExpiredLeases {
-                    expired: Vec::new(),
-                    retained: expired.len(),
-                };
+        let mut current = HashMap::with_capacity(self.leases.len());
+        let mut expired = Vec::new();
+        let instances = mesh.instances().values().map(|entry| &entry.instance);
+        // Pods have no leases, because Kubernetes reports their deletion.
+        for instance in instances.filter(|instance| instance.source.is_none()) {
+            let key = LeaseKey::of(instance);
+            let lease = self.leases.get(&key).copied();
+            let lease = lease.unwrap_or(Lease::granted(now));
+            if lease.expires_at <= now {
+                expired.push(instance);
             }
+            current.insert(key, lease);
         }
-        self.retained_since = None;
-        expired.sort();
-        let reported = expired.iter().map(|lease| (lease.clone(), now));
-        self.recently_expired.extend(reported);
-        ExpiredLeases {
-            expired,
-            retained: 0,
-        }
+        self.leases = current;
+        expired
     }
 }

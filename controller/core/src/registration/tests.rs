@@ -1,14 +1,13 @@
-//! Tests for registration on a single-node cluster, and for the lease table with a simulated clock.
+//! Tests for registration on a single-node cluster.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tonic::{Code, Request};
 use xds_api::maille::v1::registration_server::Registration;
 use xds_api::maille::v1::{self as wire, RegisterRequest, RenewRequest, WithdrawRequest};
 
-use super::table::{LeaseKey, LeaseTable};
 use super::*;
 use crate::consensus::testing::FakeConsensus;
 use crate::consensus::{Consensus, ConsensusError};
@@ -16,15 +15,21 @@ use crate::security::pki::{CertificateInfo, Validity};
 use crate::security::tls::Caller;
 use crate::util::supervise::Supervisor;
 use controller_model::testing::puts;
-use controller_model::{Command, Instance, K8sSource, Member, Name, Observe};
+use controller_model::{Command, Member, Name, Observe};
 
 fn request<T>(message: T, spiffe_id: Option<&str>) -> Request<T> {
+    request_as(message, spiffe_id, "shop/web-1")
+}
+
+/// Returns a request whose certificate is for this workload.
+fn request_as<T>(message: T, spiffe_id: Option<&str>, workload: &str) -> Request<T> {
     let mut request = Request::new(message);
     let mut caller = Caller::local(0);
     caller.leaf = spiffe_id.map(|id| {
         Arc::new(CertificateInfo {
             uris: vec![id.to_owned()],
             serial: "1".to_owned(),
+            common_name: workload.to_owned(),
             validity: Validity {
                 not_before: 0,
                 not_after: i64::MAX,
@@ -333,6 +338,24 @@ async fn host_in_a_kubernetes_namespace_needs_a_matching_workload() {
     register().await.unwrap_err();
     consensus.write(workload("{serviceAccount: web}"));
     register().await.unwrap();
+
+    let member = || {
+        service.register(request_as(
+            register_request("web-2", 5),
+            Some(WEB),
+            "shop/web-2",
+        ))
+    };
+    member().await.unwrap_err();
+    let group = |account: &str| {
+        puts(&format!(
+            "{{apiVersion: maille.dev/v1alpha1, kind: Workload, metadata: {{namespace: shop, name: vms}}, spec: {{group: true, serviceAccount: {account}}}}}"
+        ))
+    };
+    consensus.write(group("other"));
+    member().await.unwrap_err();
+    consensus.write(group("web"));
+    member().await.unwrap();
     supervisor.stop().await;
 }
 
@@ -460,7 +483,8 @@ async fn other_identity_cannot_renew_or_withdraw_an_instance() {
 
 #[tokio::test]
 async fn registration_is_rate_limited_across_instance_names() {
-    let (consensus, mut supervisor) = (FakeConsensus::new(), Supervisor::new());
+    // From level 6, a certificate has only one name.
+    let (consensus, mut supervisor) = (FakeConsensus::at_level(5), Supervisor::new());
     let service = service(&consensus, &mut supervisor);
     let mut rejected = None;
     for number in 0..1000 {
@@ -506,192 +530,17 @@ async fn failed_registrations_do_not_consume_the_instance_rate_limit() {
     supervisor.stop().await;
 }
 
-/// Builds a mesh with `count` instances.
-fn mesh_with(count: u64) -> Arc<FakeConsensus> {
-    let consensus = FakeConsensus::new();
-    for number in 0..count {
-        let instance = Instance {
-            name: Name {
-                namespace: "shop".to_owned(),
-                name: format!("web-{number:03}"),
-            },
-            addresses: vec!["10.0.0.1".to_owned()],
-            identity: WEB.to_owned(),
-            generation: 1,
-            ..Instance::default()
-        };
-        consensus.write(Command::Register(instance));
-    }
-    consensus
-}
-
-/// Runs an expiry check every second, with `renews` selecting the instances that renew. Returns the
-/// most expiries in one check, and the final number retained.
-fn simulate(
-    table: &mut LeaseTable,
-    consensus: &FakeConsensus,
-    from: Instant,
-    seconds: u64,
-    renews: impl Fn(usize) -> bool,
-) -> (usize, usize) {
-    let state = consensus.current();
-    let leases: Vec<LeaseKey> = state
-        .mesh()
-        .instances()
-        .keys()
-        .map(|name| LeaseKey {
-            name: name.clone(),
-            generation: 1,
-        })
-        .collect();
-    let (mut expired, mut retained) = (0, 0);
-    for second in 0..=seconds {
-        let now = from + Duration::from_secs(second);
-        for (number, lease) in leases.iter().enumerate() {
-            if renews(number) && (second + number as u64).is_multiple_of(5) {
-                table.renew(lease.clone(), now);
-            }
-        }
-        let result = table.expire(state.mesh(), now);
-        expired = expired.max(result.expired.len());
-        retained = result.retained;
-    }
-    (expired, retained)
-}
-
-#[test]
-fn only_the_instance_that_stops_renewing_expires() {
-    let consensus = mesh_with(20);
-    let start = Instant::now();
-    let mut table = LeaseTable::default();
-    assert_eq!(
-        (0, 0),
-        simulate(&mut table, &consensus, start, 14, |number| number != 7)
+#[tokio::test]
+async fn a_certificate_registers_only_its_own_name() {
+    let (consensus, mut supervisor) = (FakeConsensus::new(), Supervisor::new());
+    let service = service(&consensus, &mut supervisor);
+    let other = request_as(register_request("web-2", 5), Some(WEB), "shop/web-1");
+    let refused = service.register(other).await.unwrap_err();
+    assert_eq!(refused.code(), Code::PermissionDenied);
+    assert!(
+        refused.message().contains("may not register shop/web-2"),
+        "{refused}"
     );
-    let result = simulate(
-        &mut table,
-        &consensus,
-        start + Duration::from_secs(15),
-        0,
-        |number| number != 7,
-    );
-    assert_eq!((1, 0), result);
-}
-
-#[test]
-fn expiry_that_cannot_be_committed_counts_once() {
-    let renews = |number: usize| number >= 4;
-    // The instances stay in the mesh here, as they would without a quorum.
-    let result = simulate(
-        &mut LeaseTable::default(),
-        &mesh_with(20),
-        Instant::now(),
-        20,
-        renews,
-    );
-    assert_eq!((4, 0), result);
-}
-
-#[test]
-fn mass_expiry_retains_all_instances() {
-    assert_eq!(
-        (0, 20),
-        simulate(
-            &mut LeaseTable::default(),
-            &mesh_with(20),
-            Instant::now(),
-            60,
-            |_| { false }
-        )
-    );
-}
-
-#[test]
-fn mass_expiry_is_only_delayed_if_most_instances_renew() {
-    let (consensus, start) = (mesh_with(12), Instant::now());
-    let mut table = LeaseTable::default();
-    let renews = |number: usize| number >= 4;
-    assert_eq!((0, 4), simulate(&mut table, &consensus, start, 50, renews));
-    let later = start + Duration::from_secs(51);
-    // The instances stay in the mesh here, so they are reported again.
-    assert_eq!((4, 4), simulate(&mut table, &consensus, later, 15, renews));
-}
-
-#[test]
-fn new_leader_or_stalled_process_grants_a_full_lease() {
-    let consensus = mesh_with(2);
-    let start = Instant::now();
-    let mut table = LeaseTable::default();
-    simulate(&mut table, &consensus, start, 10, |_| true);
-    table.clear();
-    assert_eq!(
-        (0, 0),
-        simulate(
-            &mut table,
-            &consensus,
-            start + Duration::from_secs(10),
-            14,
-            |_| false
-        )
-    );
-    // At 24 s the leases have one second left. Then the process stalls for a minute.
-    let later = start + Duration::from_secs(84);
-    assert_eq!(
-        (0, 0),
-        simulate(&mut table, &consensus, later, 14, |_| false)
-    );
-    assert_eq!(
-        (2, 0),
-        simulate(
-            &mut table,
-            &consensus,
-            later + Duration::from_secs(15),
-            0,
-            |_| false
-        )
-    );
-}
-
-#[test]
-fn an_extension_grants_one_full_lease() {
-    let (consensus, start) = (mesh_with(2), Instant::now());
-    let mut table = LeaseTable::default();
-    let run = |table: &mut LeaseTable, from: u64, seconds: u64| {
-        let from = start + Duration::from_secs(from);
-        simulate(table, &consensus, from, seconds, |_| false).0
-    };
-    assert_eq!(run(&mut table, 0, 14), 0);
-    table.extend_all();
-    assert_eq!(run(&mut table, 15, 14), 0);
-    assert_eq!(run(&mut table, 30, 0), 2);
-}
-
-#[test]
-fn pods_have_no_leases() {
-    let consensus = FakeConsensus::new();
-    let pod = |number: u64| Instance {
-        name: Name::new("shop", format!("web-{number}")),
-        addresses: vec!["10.0.0.1".to_owned()],
-        source: Some(K8sSource {
-            uid: format!("u{number}"),
-            version: 1,
-        }),
-        ..Instance::default()
-    };
-    let observed = Observe {
-        term: 1,
-        namespaces: vec!["shop".to_owned()],
-        pods: (0..4).map(pod).collect(),
-        ..Observe::default()
-    };
-    consensus.write(Command::Observe(observed));
-    assert_eq!(4, consensus.current().mesh().instances().len());
-    let expired = simulate(
-        &mut LeaseTable::default(),
-        &consensus,
-        Instant::now(),
-        60,
-        |_| false,
-    );
-    assert_eq!((0, 0), expired);
+    assert!(consensus.current().mesh().instances().is_empty());
+    supervisor.stop().await;
 }

@@ -128,6 +128,8 @@ fn summary(mesh: &Mesh, name: &Name, mut party: Party) -> Option<WorkloadSummary
         party: Some(party),
         addresses,
         healthy,
+        maintenance: mesh.maintenance().get(name).map(|it| it.reason.clone()),
+        is_silent: mesh.instance(name).is_some_and(|it| it.silence.is_some()),
         services: services.into_iter().map(|it| it.name.clone()).collect(),
         labels,
     })

@@ -100,6 +100,8 @@ fn port(port: &EndpointPort, health: Health) -> Option<InstancePort> {
         protocol: Protocol::Detect as i32,
         health: health as i32,
         app_address: String::new(),
+        last_failure: String::new(),
+        was_never_healthy: false,
     })
 }
 

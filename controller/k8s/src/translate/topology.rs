@@ -221,6 +221,7 @@ mod tests {
                 locality: zone.to_owned(),
                 node: String::new(),
                 changed_at: 1,
+                protocol: None,
             };
             let all = endpoints.iter();
             let all = all.flat_map(|(zone, count)| vec![at(zone, Health::Healthy); *count]);

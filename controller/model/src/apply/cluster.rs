@@ -226,7 +226,11 @@ impl State {
             return Err(Rejection::new(RejectionCode::Conflict, message));
         }
         if command.level != self.mesh.level {
+            let had_no_records = self.mesh.follows(OldRule::HostsAreNotRecorded);
             self.mesh.level = command.level;
+            if had_no_records && !self.mesh.follows(OldRule::HostsAreNotRecorded) {
+                self.record_registered_hosts();
+            }
             self.touch_mesh();
         }
         Ok(ApplyResult::default())

@@ -2,8 +2,9 @@
 
 use std::net::IpAddr;
 
+use super::replay::OldRule;
 use crate::{
-    ApplyResult, Instance, InstanceEntry, Rejection, RejectionCode, State,
+    ApplyResult, Health, Instance, InstanceEntry, Rejection, RejectionCode, State,
     command::{RemoveInstances, ReportHealth},
     limits::{MAX_INSTANCE_ADDRESSES, MAX_INSTANCE_LABELS, MAX_INSTANCE_PORTS},
     references::service_account,
@@ -12,15 +13,25 @@ use crate::{
 impl State {
     pub(super) fn register(&mut self, instance: &Instance) -> Result<ApplyResult, Rejection> {
         validate_instance(instance)?;
-        if let Some(existing) = self.mesh.instances.get(&instance.name) {
-            if existing.instance == *instance {
-                return Ok(ApplyResult::default());
-            }
-            check_takeover(&existing.instance, instance)?;
+        let entry = self.mesh.instances.get(&instance.name).cloned();
+        let existing = entry.as_ref().map(|entry| &entry.instance);
+        if let Some(existing) = existing.filter(|existing| *existing != instance) {
+            check_takeover(existing, instance)?;
         }
-        self.check_service_account(instance)?;
-        self.mesh.put_instance(instance.clone(), self.log_index);
+        if existing != Some(instance) {
+            self.check_service_account(instance)?;
+        }
+
+        let mut instance = instance.clone();
+        if !self.mesh.follows(OldRule::HostsAreNotRecorded) {
+            self.grant_labels(&mut instance)?;
+            mark_never_healthy(&mut instance, existing);
+        }
+        if existing == Some(&instance) {
+            return Ok(ApplyResult::default());
+        }
         self.mesh.stopped_hosts.remove(&instance.name);
+        self.mesh.put_instance(instance, self.log_index);
         self.touch_mesh();
         Ok(ApplyResult::default())
     }
@@ -102,12 +113,24 @@ impl State {
 
 /// Whether the process of this generation may update the instance. Only Kubernetes may update a
 /// pod.
-fn is_owned_by(instance: &Instance, generation: u64) -> bool {
+pub(super) fn is_owned_by(instance: &Instance, generation: u64) -> bool {
     instance.source.is_none() && instance.generation == generation
 }
 
-/// A name belongs to one identity until it is withdrawn or its lease expires. The newest process
-/// with that identity owns it.
+/// Marks the unhealthy ports that this process has never reported as healthy.
+fn mark_never_healthy(instance: &mut Instance, existing: Option<&Instance>) {
+    let generation = instance.generation;
+    let earlier = existing.filter(|existing| existing.generation == generation);
+    for port in &mut instance.ports {
+        let mut reported = earlier.iter().flat_map(|earlier| &earlier.ports);
+        let has_served =
+            reported.any(|it| it.port == port.port && it.serving_health() != Health::Unknown);
+        port.was_never_healthy = port.health() == Health::Unhealthy && !has_served;
+    }
+}
+
+/// A name belongs to one identity while it is registered. The newest process with that identity
+/// owns it, unless that one is silent: a host's clock may have been set back.
 fn check_takeover(existing: &Instance, new: &Instance) -> Result<(), Rejection> {
     if existing.source.is_some() {
         let message = format!(
@@ -118,15 +141,16 @@ fn check_takeover(existing: &Instance, new: &Instance) -> Result<(), Rejection> 
     }
     if existing.identity != new.identity {
         let message = format!(
-            "{} is already registered by {}; withdraw that registration, or register under another workload name",
+            "{} is already registered by {}; register under another workload name, or stop that host and run `maille delete workload`",
             new.name, existing.identity
         );
         return Err(Rejection::new(RejectionCode::Conflict, message));
     }
-    if existing.generation > new.generation {
+    if existing.generation > new.generation && existing.silence.is_none() {
         let message = format!(
-            "a newer process has registered as {}; stop this one",
-            new.name
+            "a newer process has registered as {}, from {}; stop one of the two, or give each its own `workload.name` and a new join token",
+            new.name,
+            existing.addresses.join(", ")
         );
         return Err(Rejection::new(RejectionCode::Superseded, message));
     }

@@ -3,8 +3,7 @@
 use prost::Message;
 
 use crate::{
-    ApplyResult, IssuanceRecord, Rejection, RejectionCode, Root, RootPhase, State, TokenPurpose,
-    command::Issue,
+    ApplyResult, IssuanceRecord, Rejection, RejectionCode, Root, RootPhase, State, command::Issue,
 };
 
 impl State {
@@ -37,9 +36,10 @@ impl State {
                     revocation.rejection_message(),
                 ));
             }
-            if !certificate.token.is_empty() {
-                let token =
-                    next.use_token(&certificate.token, TokenPurpose::Workload, &record.serial)?;
+            if certificate.token.is_empty() {
+                next.record_renewal(&record);
+            } else {
+                let token = next.use_workload_token(&certificate.token, &record)?;
                 if token.spiffe_id != next.mesh.stored_identity(&record.spiffe_id) {
                     let message = format!(
                         "token {} grants {}, not {}",
@@ -47,6 +47,7 @@ impl State {
                     );
                     return Err(Rejection::new(RejectionCode::Invalid, message));
                 }
+                next.record_join(&token, &record);
             }
             let number = next.issuance.append(record);
             if first_record == 0 {

@@ -37,6 +37,8 @@ pub(crate) enum OldRule {
     StoppedHostsAreForgotten,
     /// The rotations since the last backup are not recorded.
     RotationsAreNotRecorded,
+    /// A host has no record, so it registers with any labels. Its ports have no history of health.
+    HostsAreNotRecorded,
 }
 
 impl OldRule {
@@ -53,7 +55,9 @@ impl OldRule {
             | Self::PeerTrustIsNotCarried
             | Self::ImportsLoseTheirAddresses => 4,
             Self::RetiredRootsAreDiscarded | Self::AssignmentsOutlastPolicies => 5,
-            Self::StoppedHostsAreForgotten | Self::RotationsAreNotRecorded => 6,
+            Self::StoppedHostsAreForgotten
+            | Self::RotationsAreNotRecorded
+            | Self::HostsAreNotRecorded => 6,
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    ApplyResult, Rejection, RejectionCode, State, TokenPurpose, TokenRecord,
+    ApplyResult, IssuanceRecord, Rejection, RejectionCode, State, TokenPurpose, TokenRecord,
     command::{RevokeToken, UseToken},
     limits::{MAX_EXPIRIES_PER_ENTRY, MAX_TOKENS},
 };
@@ -53,6 +53,46 @@ impl State {
         Ok(ApplyResult::default())
     }
 
+    /// Consumes a single-use token, or counts a host of a reusable one. Returns the token's
+    /// previous state.
+    pub(super) fn use_workload_token(
+        &mut self,
+        id: &str,
+        certificate: &IssuanceRecord,
+    ) -> Result<Arc<TokenRecord>, Rejection> {
+        let reusable = self.tokens.get(id).filter(|token| token.is_reusable());
+        let Some(token) = reusable.cloned() else {
+            return self.use_token(id, TokenPurpose::Workload, &certificate.serial);
+        };
+        self.check_expiry(&token)?;
+        if self.is_repeated_join(id, certificate) {
+            return Ok(token);
+        }
+        if token.joined >= token.max_hosts() {
+            let message = format!(
+                "token {id} has admitted its limit of {} hosts; create a new one with `maille token create`",
+                token.max_hosts()
+            );
+            return Err(Rejection::new(RejectionCode::TokenUsed, message));
+        }
+        let counted = TokenRecord {
+            joined: token.joined + 1,
+            ..TokenRecord::clone(&token)
+        };
+        self.tokens.insert(id.to_owned(), Arc::new(counted));
+        Ok(token)
+    }
+
+    fn check_expiry(&self, token: &TokenRecord) -> Result<(), Rejection> {
+        if token.expires_at > self.time_seconds() {
+            return Ok(());
+        }
+        let id = &token.id;
+        let message =
+            format!("token {id} has expired; create a new one with `maille token create`");
+        Err(Rejection::new(RejectionCode::TokenExpired, message))
+    }
+
     /// Consumes a token and returns its previous state.
     pub(super) fn use_token(
         &mut self,
@@ -72,16 +112,12 @@ impl State {
         };
         if token.used_at != 0 {
             let message = format!(
-                "token {id} was already used by {}, and tokens are single-use; create a new one with `maille token create`",
+                "token {id} was already used by {}, and is single-use; create a new one with `maille token create`",
                 token.used_by
             );
             return Err(Rejection::new(RejectionCode::TokenUsed, message));
         }
-        if token.expires_at <= self.time_seconds() {
-            let message =
-                format!("token {id} has expired; create a new one with `maille token create`");
-            return Err(Rejection::new(RejectionCode::TokenExpired, message));
-        }
+        self.check_expiry(&token)?;
         // A clock that stands at 0 must not make a used token look unused.
         let used_at = self.time_seconds().max(1);
         let used = TokenRecord {

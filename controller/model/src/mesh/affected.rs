@@ -193,6 +193,7 @@ fn is_same_host(old: &Object<WorkloadSpec>, new: &Object<WorkloadSpec>) -> bool 
         addresses,
         ports,
         service_account,
+        group,
         locality: _,
         upstreams: _,
         access_log: _,
@@ -202,6 +203,7 @@ fn is_same_host(old: &Object<WorkloadSpec>, new: &Object<WorkloadSpec>) -> bool 
         && *addresses == new.spec.addresses
         && *ports == new.spec.ports
         && *service_account == new.spec.service_account
+        && *group == new.spec.group
 }
 
 /// Returns whether two versions of an instance have the same Services and policies.

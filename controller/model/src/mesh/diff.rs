@@ -11,7 +11,7 @@ pub enum MeshChange {
     /// An object was added, removed or changed, has expired, or has new fetched keys. An ACME
     /// record counts as a Secret.
     Object(ObjectKey),
-    /// An instance was added, removed or changed.
+    /// An instance was added, removed or changed, or the maintenance of its name was.
     Instance(Name),
     /// A Service's virtual IPs were assigned, released or changed.
     Vip(Name),
@@ -72,6 +72,11 @@ impl Mesh {
         changes.extend(changed_names(&self.handovers, &newer.handovers).map(MeshChange::Handover));
         changes.extend(changed_names(&self.vips, &newer.vips).map(MeshChange::Vip));
         changes.extend(changed_names(&self.instances, &newer.instances).map(MeshChange::Instance));
+        for name in changed_names(&self.maintenance, &newer.maintenance) {
+            if self.instances.get(&name) == newer.instances.get(&name) {
+                changes.push(MeshChange::Instance(name));
+            }
+        }
         changes
     }
 }

@@ -1,7 +1,10 @@
 //! Stored join tokens: the secret's hash, the grant, the expiry and the use.
 
+use std::collections::BTreeMap;
+
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use xds_api::join_token::JoinToken;
+use xds_api::maille::v1::JoinTerms;
 
 use crate::{State, codec::sha256};
 
@@ -20,7 +23,7 @@ pub enum TokenPurpose {
 }
 
 /// A stored join token. It holds only the hash of the secret.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message)]
 pub struct TokenRecord {
     /// Public. Appears in the token and in listings.
     #[prost(string, tag = "1")]
@@ -49,9 +52,31 @@ pub struct TokenRecord {
     /// For an invitation: the encoded `maille.v1.PeeringOptions` of the Peering that it creates.
     #[prost(bytes = "bytes", tag = "9")]
     pub peering_options: bytes::Bytes,
+    /// The further conditions of a workload token. From feature level 6.
+    #[prost(message, optional, boxed, tag = "10")]
+    pub terms: Option<Box<JoinTerms>>,
+    /// The number of hosts that a reusable token has admitted.
+    #[prost(uint32, tag = "11")]
+    pub joined: u32,
 }
 
 impl TokenRecord {
+    /// Returns the number of hosts that a reusable token admits, or 0.
+    pub fn max_hosts(&self) -> u32 {
+        self.terms.as_ref().map_or(0, |terms| terms.max_hosts)
+    }
+
+    /// Returns whether several hosts may join with the token.
+    pub fn is_reusable(&self) -> bool {
+        self.max_hosts() > 0
+    }
+
+    /// Returns the labels of its hosts, unless the token leaves them to the host.
+    pub fn fixed_labels(&self) -> Option<&BTreeMap<String, String>> {
+        let labels = &self.terms.as_ref()?.labels;
+        (!labels.is_empty()).then_some(labels)
+    }
+
     /// Compares a secret with the stored hash in constant time.
     pub fn has_secret(&self, secret: &[u8]) -> bool {
         verify_slices_are_equal(&self.secret_sha256, &sha256(secret)).is_ok()

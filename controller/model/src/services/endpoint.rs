@@ -9,9 +9,10 @@ use std::{
 use xds_api::runtime::address_guard::classify;
 
 use crate::peering::imported_name;
+use crate::upgrade::HOSTS_LEVEL;
 use crate::{
     Health, Instance, Labels, Mesh, MeshMode, Name,
-    kinds::{PortRef, ServicePort, WorkloadSpec},
+    kinds::{AppProtocol, PortRef, ServicePort, WorkloadSpec},
 };
 
 /// One endpoint of a Service port.
@@ -33,6 +34,8 @@ pub struct ServiceEndpoint {
     pub mesh_port: u16,
     /// Whether clients on other hosts dial `port` instead of `mesh_port`.
     pub dials_application_port: bool,
+    /// The declared protocol of a `Workload` without a sidecar, which clients must convert to.
+    pub protocol: Option<AppProtocol>,
     /// Empty without a sidecar.
     pub identity: String,
     /// `<region>/<zone>`, or empty.
@@ -60,6 +63,7 @@ impl Mesh {
         let selected = self.select(&service.namespace, &spec.selector);
         let selected = selected.iter();
         let selected = selected.filter(|name| self.slice_instance(name).is_none());
+        let selected = selected.filter(|name| !self.is_absent(name, service));
         let mut endpoints: Vec<ServiceEndpoint> = selected
             .filter_map(|name| self.endpoint(name, service_port))
             .collect();
@@ -236,7 +240,13 @@ impl Mesh {
             None if self.plaintext_addresses(name).is_empty() || self.is_revoked_host(name) => {
                 return None;
             }
-            None => workload_endpoint(name, spec?, service_port, workload_changed)?,
+            None => {
+                let mut endpoint = workload_endpoint(name, spec?, service_port, workload_changed)?;
+                if self.level < HOSTS_LEVEL {
+                    endpoint.protocol = None;
+                }
+                endpoint
+            }
         };
         // Users of a Kubernetes namespace must not be able to route clients to the clients' own
         // host-local listeners. The API server does not prevent it: `127.0.0.1` is a valid name in
@@ -288,6 +298,7 @@ fn instance_endpoint(
         mesh: instance.mesh(),
         mesh_port: u16::try_from(instance.mesh_port).unwrap_or(0),
         dials_application_port: false,
+        protocol: None,
         identity: instance.identity.clone(),
         locality,
         node: instance.node.clone(),
@@ -309,6 +320,8 @@ fn workload_endpoint(
         }
         PortRef::Name(port_name) => named_port(None, Some(spec), &port_name)?,
     };
+    let listed = spec.ports.iter().find(|listed| listed.port == port);
+    let protocol = listed.and_then(|listed| listed.app_protocol);
     Some(ServiceEndpoint {
         name: name.clone(),
         addresses: spec.addresses.clone(),
@@ -318,6 +331,7 @@ fn workload_endpoint(
         mesh: MeshMode::None,
         mesh_port: 0,
         dials_application_port: false,
+        protocol: protocol.or(service_port.app_protocol),
         identity: String::new(),
         locality: spec.locality.clone(),
         node: String::new(),

@@ -2,7 +2,9 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::{K8sSource, Labels, Name, kinds::AccessLog};
+use xds_api::workload_digest::WorkloadDigest;
+
+use crate::{K8sSource, Labels, Name, Silence, kinds::AccessLog};
 
 /// The protocol of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
@@ -30,11 +32,11 @@ pub enum MeshMode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
 pub enum Health {
-    /// Not checked yet. Receives no traffic.
+    /// Not healthy yet. Receives no traffic.
     Unknown = 0,
     /// Receives traffic.
     Healthy = 1,
-    /// Receives no traffic.
+    /// Receives traffic only as a last resort.
     Unhealthy = 2,
 }
 
@@ -47,7 +49,8 @@ pub struct Instance {
     /// IPv4 or IPv6 addresses as text. `apply` rejects anything else.
     #[prost(string, repeated, tag = "2")]
     pub addresses: Vec<String>,
-    /// Self-reported labels. Those of a `Workload` with the same name take precedence.
+    /// A pod's labels, or those that a host was granted. Those of a `Workload` with the same name
+    /// take precedence.
     #[prost(btree_map = "string, string", tag = "3")]
     pub labels: Labels,
     /// The ports on which the workload listens.
@@ -110,6 +113,12 @@ pub struct Instance {
     /// For a pod with an Envoy: the Services that it calls, as a list for `ServiceScope`.
     #[prost(string, tag = "44")]
     pub scope: String,
+    /// Set while a host's lease has expired. From feature level 6.
+    #[prost(message, optional, boxed, tag = "45")]
+    pub silence: Option<Box<Silence>>,
+    /// The digest that a host's sidecar computes, if its own labels are not the granted ones.
+    #[prost(bytes = "vec", tag = "46")]
+    pub reported_digest: Vec<u8>,
 }
 
 /// A port of a node that leads to a pod.
@@ -172,6 +181,17 @@ impl Instance {
         self.host_ports.shrink_to_fit();
     }
 
+    /// Returns the digest of the labels and the named ports.
+    pub(crate) fn digest(&self) -> WorkloadDigest {
+        let ports = self.ports.iter().map(|it| (it.name.as_str(), it.port));
+        WorkloadDigest::new(&self.labels, ports)
+    }
+
+    /// Returns whether a sidecar with this digest has registered the instance.
+    pub fn has_digest(&self, digest: &WorkloadDigest) -> bool {
+        self.reported_digest == digest.as_bytes() || self.digest() == *digest
+    }
+
     /// Returns whether all its ports are healthy.
     pub fn is_healthy(&self) -> bool {
         let listed = self.ports.iter().map(|port| port.health);
@@ -199,9 +219,9 @@ impl Instance {
             .find(|port| port.port == u32::from(number))
     }
 
-    /// Returns a port's health, or `None` if the port is not served.
+    /// Returns a port's health for its clients, or `None` if the port is not served.
     pub fn health_of(&self, number: u16) -> Option<Health> {
-        let listed = self.port(number).map(InstancePort::health);
+        let listed = self.port(number).map(InstancePort::serving_health);
         listed.or_else(|| self.other_ports.is_some().then(|| self.other_ports()))
     }
 }
@@ -223,4 +243,22 @@ pub struct InstancePort {
     /// The application's address, for its Envoy. Empty means this port on 127.0.0.1.
     #[prost(string, tag = "5")]
     pub app_address: String,
+    /// Why a host's health check last failed, or empty. From feature level 6.
+    #[prost(string, tag = "6")]
+    pub last_failure: String,
+    /// Whether the port is unhealthy, and has not been healthy since its sidecar started.
+    #[prost(bool, tag = "7")]
+    pub was_never_healthy: bool,
+}
+
+impl InstancePort {
+    /// Returns the health for clients. They may fall back to an unhealthy port, but never to one
+    /// whose health is unknown.
+    pub(crate) fn serving_health(&self) -> Health {
+        if self.was_never_healthy {
+            Health::Unknown
+        } else {
+            self.health()
+        }
+    }
 }

@@ -22,8 +22,12 @@ use crate::{
 };
 
 fn check(name: &str, actual: &[u8]) -> Vec<u8> {
+    check_at(1, name, actual)
+}
+
+pub(super) fn check_at(level: u32, name: &str, actual: &[u8]) -> Vec<u8> {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-        .join("src/golden/level1")
+        .join(format!("src/golden/level{level}"))
         .join(name);
     if !path.exists() && std::env::var("MAILLE_GOLDEN").is_ok_and(|value| value == "write") {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -35,7 +39,7 @@ fn check(name: &str, actual: &[u8]) -> Vec<u8> {
     assert_eq!(
         hex::encode(actual),
         hex::encode(&expected),
-        "{name} is encoded differently than at level 1"
+        "{name} is encoded differently than at level {level}"
     );
     expected
 }

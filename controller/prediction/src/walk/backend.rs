@@ -14,13 +14,23 @@ use controller_xds::client_location;
 
 /// Returns the endpoints among which a proxy balances: the healthy ones if there are any, and of
 /// those the local ones before those of peered meshes.
-fn eligible<'a>(cluster: &Cluster, all: &'a Endpoints, sender: &Sender) -> Vec<&'a Endpoint> {
+fn eligible<'a>(
+    cluster: &Cluster,
+    all: &'a Endpoints,
+    sender: &Sender,
+    is_opaque: bool,
+) -> Vec<&'a Endpoint> {
+    let is_usable = |it: &&Endpoint| match it.health {
+        EndpointHealth::Healthy => true,
+        EndpointHealth::Unhealthy => !(is_opaque && cluster.opaque_needs_healthy),
+        EndpointHealth::Draining => false,
+    };
     let has_remote = sender.has_remote_endpoints();
     let needs_mtls =
         cluster.sidecars_originate_tls || all.endpoints.iter().any(|it| it.mesh.is_some());
     let suits_grpc =
         |it: &Endpoint| it.health == EndpointHealth::Healthy && it.mesh.is_some() == needs_mtls;
-    let known = all.endpoints.iter().filter(|it| {
+    let known = all.endpoints.iter().filter(is_usable).filter(|it| {
         (has_remote || !it.is_remote()) && (sender.client.proxy != MeshMode::Grpc || suits_grpc(it))
     });
     let preference = |it: &Endpoint| (it.health != EndpointHealth::Healthy, it.rank);
@@ -123,7 +133,7 @@ impl Walk<'_, '_> {
                     .fail(&part, Failure::NoBackend, &rule.at("backendRefs"), text);
                 continue;
             };
-            let endpoints = eligible(&cluster, &all, sender);
+            let endpoints = eligible(&cluster, &all, sender, part.is_opaque);
             let text = format!(
                 "port {}, {}, {}",
                 cluster.port,
@@ -131,6 +141,7 @@ impl Walk<'_, '_> {
                 describe(&cluster, &all, &endpoints)
             );
             self.trace.step(branch, "backend", &cause, text);
+            self.list_maintenance(branch, sender, &cluster);
             self.list_breakers(&mut part, sender, &cluster);
             let Some(sent) = prepare(self, part, backend) else {
                 continue;
@@ -147,6 +158,15 @@ impl Walk<'_, '_> {
                 let text = "it may be unready, or in a peered mesh with other policies";
                 self.trace.end(&retry, Outcome::Unknown, &cause, text);
             }
+        }
+    }
+
+    fn list_maintenance(&mut self, branch: &Branch, sender: &Sender, cluster: &Cluster) {
+        let service = Name::new(&*cluster.namespace, &*cluster.service);
+        for host in sender.mesh.maintenance_in(&service) {
+            let cause = Cause::new(Kind::Workload, &host.name);
+            let text = format!("in maintenance: {}", host.reason);
+            self.trace.step(branch, "endpoint", &cause, text);
         }
     }
 
@@ -224,6 +244,10 @@ impl Walk<'_, '_> {
             if let Some(target) = unserved_target_port(&sender.mesh, &key.name, port) {
                 (cause, text) = (target.cause.clone(), "no selected workload has this port");
                 self.list_differences(branch, |_| vec![target]);
+            } else if !sender.mesh.endpoints(&key.name, port).is_empty() {
+                text = "no endpoint is healthy";
+            } else if !sender.mesh.maintenance_in(&key.name).is_empty() {
+                text = "its hosts are in maintenance";
             } else {
                 cause = backend.at("selector");
                 self.list_differences(branch, |_| unmatched_selector(&sender.mesh, &key.name));

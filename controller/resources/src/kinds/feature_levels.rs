@@ -19,7 +19,19 @@ struct GatedField {
 }
 
 /// Each release adds its new fields, and removes those of the oldest level that it serves.
-const FIELDS: &[GatedField] = &[];
+const FIELDS: &[GatedField] = &[
+    new_field(Kind::TrafficPolicy, "spec.closeConnections", 6),
+    new_field(Kind::Workload, "spec.group", 6),
+];
+
+const fn new_field(kind: Kind, path: &'static str, level: u32) -> GatedField {
+    GatedField {
+        kind,
+        path,
+        level,
+        new_values: None,
+    }
+}
 
 /// Returns the fields that `level` does not support.
 fn fields_after(kind: Kind, level: u32) -> impl Iterator<Item = &'static GatedField> {
@@ -33,23 +45,15 @@ fn fields_after(kind: Kind, level: u32) -> impl Iterator<Item = &'static GatedFi
 #[cfg(any(test, feature = "testing"))]
 const TEST_FIELDS: &[GatedField] = {
     use xds_api::node::LEVEL;
-    const fn label(kind: Kind, path: &'static str, level: u32) -> GatedField {
-        GatedField {
-            kind,
-            path,
-            level,
-            new_values: None,
-        }
-    }
     const NEXT: &str = "metadata.labels.maille-test-next-level";
     &[
-        label(
+        new_field(
             Kind::RateLimitPolicy,
             "metadata.labels.maille-test-this-level",
             LEVEL,
         ),
-        label(Kind::Service, NEXT, LEVEL + 1),
-        label(Kind::Workload, NEXT, LEVEL + 1),
+        new_field(Kind::Service, NEXT, LEVEL + 1),
+        new_field(Kind::Workload, NEXT, LEVEL + 1),
     ]
 };
 

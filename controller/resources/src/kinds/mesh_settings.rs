@@ -42,7 +42,7 @@ pub struct MeshSettingsSpec {
     /// Default traffic settings, used unless a TrafficPolicy overrides them. Default: see
     /// TrafficPolicy.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(with = "TrafficPolicySpec", extend("omit" = ["targetRef", "failover"]))]
+    #[schemars(with = "TrafficPolicySpec", extend("omit" = ["targetRef", "failover", "closeConnections"]))]
     pub defaults: Defaults,
     /// Workload certificate settings. Default: the defaults of its fields.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -8,7 +8,8 @@ use super::{Duration, StringFormat, authorization_policy::TargetRef, is_default,
 
 /// Configures how clients call a Service: load balancing, retries, timeouts, outlier detection and
 /// circuit breaking. Unset fields come from `MeshSettings.spec.defaults`. A policy for one port
-/// takes precedence over a policy for all ports.
+/// takes precedence over a policy for all ports. With the label `maille.dev/unhealthy-fallback:
+/// "true"`, opaque connections go to unhealthy hosts while none is healthy, as requests do.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
@@ -41,7 +42,16 @@ pub struct TrafficPolicySpec {
     /// this mesh's endpoints cannot. The backends of its routes inherit that. Default: `None`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub failover: Failover,
+    /// Closes open opaque connections when their endpoint is removed from the Service, or becomes
+    /// unhealthy. An expired lease alone closes none. Default: `false`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub close_connections: bool,
 }
+
+/// The label of a `TrafficPolicy` or the `MeshSettings` that decides whether opaque connections go
+/// to unhealthy endpoints while none is healthy: `true` or `false`. Unlike a new field, a label can
+/// be set before an upgrade is finalized.
+pub const UNHEALTHY_FALLBACK_LABEL: &str = "maille.dev/unhealthy-fallback";
 
 /// Where the traffic of a Service goes if its endpoints fail.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

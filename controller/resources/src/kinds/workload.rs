@@ -49,6 +49,11 @@ pub struct WorkloadSpec {
     /// and refuses connections to others. Other proxies ignore it. Default: all Services.
     #[serde(default, skip_serializing_if = "is_default")]
     pub scope: Vec<String>,
+    /// Makes this Workload stand for no single host. Instead, it admits all hosts that have its
+    /// `serviceAccount` to a Kubernetes namespace, under any names. They keep the labels of their
+    /// join token. Default: `false`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub group: bool,
 }
 
 /// A port of a workload.

@@ -57,6 +57,7 @@ pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
     }
     egress::check_references(object, validator);
     traffic_policy::check_retry_methods(object, validator);
+    traffic_policy::check_unhealthy_fallback(object, validator);
     match object {
         AnyObject::Service(object) => service::check(&object.spec, validator),
         AnyObject::HttpRoute(object) => http_route::check(&object.spec, validator),
@@ -71,7 +72,7 @@ pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
         AnyObject::ExternalAuthPolicy(object) => auth_policies::check_external(object, validator),
         AnyObject::BasicAuthPolicy(object) => auth_policies::check_basic(&object.spec, validator),
         AnyObject::HttpPolicy(policy) => http_policy::check(object, &policy.spec, validator),
-        AnyObject::TrafficPolicy(object) => traffic_policy::check(&object.spec, validator),
+        AnyObject::TrafficPolicy(object) => traffic_policy::check(object, validator),
         AnyObject::FaultPolicy(policy) => fault_policy::check(object, &policy.spec, validator),
         AnyObject::RateLimitPolicy(object) => rate_limit_policy::check(&object.spec, validator),
         AnyObject::MeshSettings(object) => mesh_settings::check(&object.spec, validator),

@@ -11,7 +11,7 @@ use xds_api::maille::v1::{
 
 use crate::admin::Principal;
 use controller_core::consensus::{Consensus, accepted};
-use controller_core::identity::{TokenError, TokenSpec, new_token};
+use controller_core::identity::{TokenError, TokenSpec, fetch_issuer_keys, new_token};
 use controller_model::command::RevokeToken;
 use controller_model::{Command, TokenPurpose};
 
@@ -40,6 +40,7 @@ impl TokenHandler {
             namespace: request.namespace,
             service_account: request.service_account,
             lifetime_seconds: request.lifetime_seconds,
+            terms: request.terms,
         };
         // A linearizable read, so that the token includes the latest members and roots.
         let state = self.consensus.read().await?;
@@ -48,11 +49,14 @@ impl TokenHandler {
             TokenError::NoRoot => Status::unavailable(error.to_string()),
             _ => Status::invalid_argument(error.to_string()),
         })?;
-        let (id, expires_at, spiffe_id) = (
-            token.id.clone(),
-            token.expires_at,
-            state.mesh().current_identity(&token.spiffe_id).into_owned(),
-        );
+        // A wrong URL must fail here, and not when the group first grows.
+        if let Some(rule) = spec.terms.as_ref().and_then(|terms| terms.jwt.as_ref()) {
+            let keys = fetch_issuer_keys(state.mesh(), rule).await;
+            keys.map_err(Status::failed_precondition)?;
+        }
+        let id = token.id.clone();
+        let expires_at = token.expires_at;
+        let spiffe_id = state.mesh().current_identity(&token.spiffe_id).into_owned();
         // Not idempotent: the secret is never stored, so a retry cannot return the first token. It
         // creates another, and the first expires unused.
         let proposal = principal.proposal((String::new(), 0), Command::CreateToken(token));
@@ -63,6 +67,7 @@ impl TokenHandler {
             expires_at,
             spiffe_id,
             index: applied.index,
+            terms: spec.terms,
         })
     }
 
@@ -81,6 +86,8 @@ impl TokenHandler {
             used_at: token.used_at,
             author: token.author.clone(),
             is_invitation: token.purpose() == TokenPurpose::Peering,
+            terms: token.terms.as_deref().cloned(),
+            joined: token.joined,
         };
         Ok(ListTokensResponse {
             tokens: state.tokens().values().map(|token| view(token)).collect(),
@@ -94,10 +101,18 @@ impl TokenHandler {
     ) -> Result<RevokeTokenResponse, Status> {
         // Idempotent, so that a retry succeeds instead of reporting an unknown token.
         let idempotency_key = (request.client, request.sequence);
-        let command = Command::RevokeToken(RevokeToken { id: request.id });
+        let command = Command::RevokeToken(RevokeToken {
+            id: request.id.clone(),
+        });
         let proposal = principal.proposal(idempotency_key, command);
         let index = accepted(self.consensus.propose(proposal).await?)?.index;
-        Ok(RevokeTokenResponse { index })
+        let state = self.consensus.read().await?;
+        let joined = state
+            .hosts()
+            .values()
+            .filter(|host| host.token == request.id);
+        let hosts = joined.map(|host| host.key.name.to_string()).collect();
+        Ok(RevokeTokenResponse { index, hosts })
     }
 }
 

@@ -37,7 +37,7 @@ use crate::admin::permissions::{
 use crate::admin::tap::TapResponses;
 use crate::admin::traffic;
 use crate::admin::usage::RecentCalls;
-use crate::admin::{backups, protections, strict_ports, view};
+use crate::admin::{backups, maintenance, protections, strict_ports, view};
 use controller_core::security::peer_ca::Role;
 use controller_core::traffic::{inventory, labelled_workloads};
 use controller_core::util::analysis;
@@ -319,6 +319,19 @@ impl Admin for AdminService {
             _ => principal.require(ADD_CONTROLLER).await?,
         }
         let response = self.tokens.create(&principal, request.into_inner());
+        response.await.map(Response::new)
+    }
+
+    async fn set_maintenance(
+        &self,
+        request: Request<api::SetMaintenanceRequest>,
+    ) -> RpcResult<api::SetMaintenanceResponse> {
+        let principal = self.authenticate_writer(&request).await?;
+        let request = request.into_inner();
+        principal
+            .require_in_namespace(&request.namespace, permissions::MAINTAIN)
+            .await?;
+        let response = maintenance::set(&*self.consensus, &principal, request);
         response.await.map(Response::new)
     }
 

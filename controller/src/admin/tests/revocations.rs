@@ -22,6 +22,8 @@ async fn certify(
         leaf,
         expired: None,
         workload: "shop/web-1",
+        jwt: "",
+        source: None,
     };
     let certified = fixture.authority.certify(input).await;
     let certified = certified.map_err(|error| error.to_string())?;

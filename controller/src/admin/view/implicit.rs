@@ -46,8 +46,13 @@ pub(super) fn list(
                 Some(name) => Vec::from_iter(mesh.instances().get_key_value(name)),
                 None => mesh.instances().iter().collect(),
             };
-            let instances = instances.into_iter();
-            instances
+            let registered = instances
+                .into_iter()
+                .map(|(name, entry)| (name, Some(&**entry)));
+            let in_maintenance = mesh.maintenance().keys();
+            let stopped = in_maintenance.filter(|name| mesh.instance(name).is_none());
+            registered
+                .chain(stopped.map(|name| (name, None)))
                 .filter(|(name, _)| is_selected(name) && !mesh.workloads().contains_key(*name))
                 .map(|(name, entry)| workload(name, entry))
                 .collect()
@@ -63,12 +68,13 @@ pub(super) fn list(
     }
 }
 
-fn workload(name: &Name, entry: &InstanceEntry) -> ImplicitObject {
+fn workload(name: &Name, entry: Option<&InstanceEntry>) -> ImplicitObject {
+    let labels = entry.map(|entry| entry.instance.labels.clone());
     let object = Object {
         metadata: Metadata {
             name: name.name.clone(),
             namespace: name.namespace.clone(),
-            labels: entry.instance.labels.clone().into_map(),
+            labels: labels.unwrap_or_default().into_map(),
             ..Metadata::default()
         },
         // Addresses appear only in the status. In the spec, they would turn the workload into a
@@ -78,7 +84,7 @@ fn workload(name: &Name, entry: &InstanceEntry) -> ImplicitObject {
     ImplicitObject {
         name: name.clone(),
         json: object.to_json().into(),
-        changed_at: entry.changed_at,
+        changed_at: entry.map_or(0, |entry| entry.changed_at),
         author: Arc::default(),
     }
 }

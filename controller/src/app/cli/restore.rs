@@ -70,7 +70,15 @@ fn restore_from(config: &Config, snapshot: &Path) -> Result<(), AppError> {
     check_trust_domain(config, &secrets)?;
     let (cluster, address) = (secrets.cluster_id().to_owned(), &config.advertise.peers);
     let keyring = Keyring::from_secrets(&secrets);
+    let reusable = std::cell::Cell::new(0);
     let check = |state: &State| {
+        reusable.set(
+            state
+                .tokens()
+                .values()
+                .filter(|it| it.is_reusable())
+                .count(),
+        );
         identity::check_kek(state, &keyring).map_err(|error| {
             format!(
                 "the restored cluster could not issue certificates: {error}. Create the new \
@@ -92,6 +100,12 @@ fn restore_from(config: &Config, snapshot: &Path) -> Result<(), AppError> {
     // The restore has succeeded, whatever happens to the file now.
     if let Ok(records) = describe_records(snapshot) {
         eprintln!("issuance records: {records}");
+    }
+    if reusable.get() > 0 {
+        eprintln!(
+            "warning: the reusable join tokens are as in the backup, so those revoked since admit \
+             hosts again; review `maille token list` before hosts can reach this controller"
+        );
     }
     eprintln!(
         "next: start this controller with `maille-controller run --config FILE`, then add the \

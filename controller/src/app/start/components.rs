@@ -104,11 +104,15 @@ impl AppContext {
     pub(in crate::app) fn registration(
         &self,
         stage: &Stage,
+        authority: &Authority,
     ) -> (Leases, RegistrationServer<RegistrationService>) {
         let leases = Leases::new(&self.metrics);
-        leases.start(stage, Arc::clone(&self.consensus), &self.config.name);
+        let grace = authority.renew_expired_for();
+        leases.start(stage, Arc::clone(&self.consensus), &self.config.name, grace);
         let (consensus, in_pod) = (Arc::clone(&self.consensus), self.config.is_pod());
-        let service = RegistrationService::server(stage, consensus, in_pod, &self.metrics);
+        let refusals = Arc::clone(authority.refusals());
+        let service =
+            RegistrationService::server(stage, consensus, refusals, in_pod, &self.metrics);
         (leases, service)
     }
 

@@ -71,6 +71,10 @@ impl InvalidationKey {
             Self::Service(service) => vec![
                 prefix(Cluster, names::service_prefix(service)),
                 exact(Listener, ListenerName::Host(service.clone()).resource()),
+                exact(
+                    Listener,
+                    ListenerName::Instances(service.clone()).resource(),
+                ),
                 prefix(Listener, names::port_prefix(service)),
                 prefix(Listener, names::target_prefix(service)),
             ],
@@ -86,12 +90,19 @@ impl InvalidationKey {
                 prefix(Extension, names::split_prefix(service)),
             ],
             Self::Endpoints(service) => {
-                let peers = match dialect {
-                    // For gRPC, a service's expected peer identities are in its clusters.
-                    Dialect::Grpc => prefix(Cluster, names::service_prefix(service)),
-                    _ => exact(Secret, names::peers_secret(service)),
-                };
-                vec![prefix(Endpoints, names::service_prefix(service)), peers]
+                let endpoints = prefix(Endpoints, names::service_prefix(service));
+                let clusters = || prefix(Cluster, names::service_prefix(service));
+                let peers = || exact(Secret, names::peers_secret(service));
+                match dialect {
+                    Dialect::Native => {
+                        let instances = ListenerName::Instances(service.clone());
+                        vec![endpoints, peers(), exact(Listener, instances.resource())]
+                    }
+                    // Its clusters have the protocol of the unmeshed endpoints.
+                    Dialect::Envoy => vec![endpoints, peers(), clusters()],
+                    // Its clusters have the expected peer identities.
+                    Dialect::Grpc => vec![endpoints, clusters()],
+                }
             }
             Self::Workload(name) => vec![
                 exact(Listener, ListenerName::Inbound(name.clone()).resource()),

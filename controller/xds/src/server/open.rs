@@ -90,6 +90,7 @@ pub(super) async fn open(
         certificate_not_after: not_after,
         redirection_fault: first.node().and_then(RedirectionFault::from_node),
         host: first.node().and_then(HostReport::from_node),
+        is_stand_in: head.headers.contains_key(xds_api::node::STAND_IN_HEADER),
     };
     drain.set_has_xds();
     // Subscribe first, because a query waits for every registered stream.

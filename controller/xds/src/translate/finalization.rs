@@ -2,6 +2,7 @@
 //! compares the translation at the mesh's level with that at the new one.
 
 pub(crate) mod backend_tls;
+pub(crate) mod fallback;
 pub(crate) mod retries;
 
 use std::collections::BTreeSet;

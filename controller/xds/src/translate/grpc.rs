@@ -21,7 +21,8 @@ use super::TranslatedResource;
 use super::route::l4::BLACKHOLE;
 use super::upstream::assignment;
 use crate::names::{ListenerName, ServicePortRef};
-use controller_model::{Mesh, MeshMode, ServiceEndpoint};
+use controller_model::upgrade::HOSTS_LEVEL;
+use controller_model::{Health, Mesh, MeshMode, ServiceEndpoint};
 
 /// See `super::translate`.
 pub(crate) fn translate(
@@ -66,10 +67,14 @@ fn upstream_endpoints(mesh: &Mesh, port: &ServicePortRef) -> UpstreamEndpoints {
     let mut endpoints = mesh.endpoints(&port.service, port.port);
     let meshed = |endpoint: &ServiceEndpoint| endpoint.mesh != MeshMode::None;
     let needs_tls = mesh.sidecar_tls_policy(&port.service, port.port).is_some();
-    let plaintext = !needs_tls && !endpoints.is_empty() && !endpoints.iter().any(meshed);
-    if !plaintext {
-        endpoints.retain(meshed);
-    }
+    // The first meshed replica must not hide the others before it can serve.
+    let has_served = |endpoint: &ServiceEndpoint| {
+        endpoint.health != Health::Unknown || mesh.level() < HOSTS_LEVEL
+    };
+    let plaintext = !needs_tls
+        && !endpoints.iter().all(meshed)
+        && !endpoints.iter().any(|it| meshed(it) && has_served(it));
+    endpoints.retain(|endpoint| meshed(endpoint) != plaintext);
     UpstreamEndpoints {
         endpoints,
         plaintext,

@@ -10,6 +10,7 @@ pub(crate) mod endpoints;
 mod gateway;
 mod host;
 mod inbound;
+mod instances;
 mod outbound;
 mod pod;
 mod remote;
@@ -57,6 +58,7 @@ pub(crate) fn translate(
         TypeUrl::Listener => match ListenerName::parse(&name)? {
             ListenerName::Inbound(workload) => inbound::translate(mesh, name, &workload),
             ListenerName::Host(service) => host::translate(mesh, name, &service),
+            ListenerName::Instances(service) => instances::translate(mesh, name, &service),
             ListenerName::Port(port) => outbound::translate(mesh, name, &port, client),
             ListenerName::Address(addr) => match mesh.service_at(addr) {
                 Some((service, port)) => {

@@ -2,6 +2,7 @@
 
 use super::probe::{self, HealthCheckError};
 use super::targets::ProbeTargets;
+use super::transport::Transport;
 use super::{grpc, kubelet};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared, WeakShared};
@@ -151,7 +152,7 @@ async fn check(action: &ProbeAction, targets: &ProbeTargets) -> Result<(), Healt
         ProbeAction::Grpc { port, service } => {
             let mut result = Ok(());
             for address in targets.resolve(*port) {
-                result = grpc::check(address, service).await;
+                result = grpc::check(address, &Transport::Plaintext, service).await;
                 if !matches!(result, Err(HealthCheckError::Connect(_))) {
                     break;
                 }

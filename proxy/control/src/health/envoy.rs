@@ -48,9 +48,10 @@ async fn monitor(
         }
         let mut current = application.borrow_and_update().clone();
         if is_gone {
-            current
-                .values_mut()
-                .for_each(|state| *state = Health::Unhealthy);
+            for port in current.values_mut() {
+                port.health = Health::Unhealthy;
+                port.last_failure = "Envoy has stopped listening".to_owned();
+            }
         }
         health.send_if_modified(|published| {
             let is_new = *published != current;
@@ -65,7 +66,7 @@ async fn monitor(
 }
 
 /// Returns whether any address has a listener. A slow connect counts as listening.
-async fn is_listening(addresses: &[SocketAddr]) -> bool {
+pub async fn is_listening(addresses: &[SocketAddr]) -> bool {
     for address in addresses {
         let result = timeout(CHECK_INTERVAL, TcpStream::connect(address)).await;
         if !matches!(result, Ok(Err(_))) {
@@ -85,7 +86,7 @@ mod tests {
 
     /// Waits until the only port has the expected health.
     async fn wait_for_health(receiver: &mut watch::Receiver<PortHealth>, expected: Health) {
-        let reached = receiver.wait_for(|ports| ports[&80] == expected);
+        let reached = receiver.wait_for(|ports| ports[&80].health == expected);
         let reached = timeout(Duration::from_secs(20), reached).await;
         assert!(reached.is_ok(), "the port never became {expected:?}");
     }
@@ -94,10 +95,10 @@ mod tests {
     async fn all_ports_are_unhealthy_while_envoy_is_down() {
         let envoy = free_address();
         let (application, application_health) =
-            watch::channel(PortHealth::from([(80, Health::Unknown)]));
+            watch::channel(PortHealth::from([(80, Health::Unknown.into())]));
         let (tasks, _exits) = tasks();
         let mut receiver = behind_envoy(vec![envoy], application_health, &tasks);
-        application.send_replace(PortHealth::from([(80, Health::Healthy)]));
+        application.send_replace(PortHealth::from([(80, Health::Healthy.into())]));
         wait_for_health(&mut receiver, Health::Healthy).await;
         let listener = TcpListener::bind(envoy).await.unwrap();
         listener.accept().await.unwrap();

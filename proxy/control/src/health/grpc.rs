@@ -1,14 +1,18 @@
-//! gRPC health checks: `grpc.health.v1.Health/Check` over plaintext HTTP/2. The two messages are
+//! gRPC health checks: `grpc.health.v1.Health/Check`. The two messages are
 //! specified in <https://github.com/grpc/grpc/blob/master/doc/health-checking.md>.
 
 use super::probe::HealthCheckError;
+use super::transport::Transport;
+use hyper_util::rt::TokioIo;
 use prost::Message;
+use std::future::ready;
 use std::net::SocketAddr;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
+use tower::service_fn;
 
 const METHOD: &str = "/grpc.health.v1.Health/Check";
 /// The response contains a single number.
@@ -49,11 +53,17 @@ impl ServingStatus {
 
 /// Succeeds if `service` is `SERVING`. Each check opens a new connection, because accepting one is
 /// part of the check.
-pub(super) async fn check(address: SocketAddr, service: &str) -> Result<(), HealthCheckError> {
+pub(super) async fn check(
+    address: SocketAddr,
+    transport: &Transport,
+    service: &str,
+) -> Result<(), HealthCheckError> {
+    let mut stream = Some(TokioIo::new(transport.connect(address, b"h2").await?));
+    let connector = service_fn(move |_| ready(stream.take().ok_or("the connection was closed")));
     let endpoint =
         Endpoint::from_shared(format!("http://{address}")).map_err(HealthCheckError::Connect)?;
     let channel = endpoint
-        .connect()
+        .connect_with_connector(connector)
         .await
         .map_err(HealthCheckError::Connect)?;
     let mut client = Grpc::new(channel).max_decoding_message_size(MAX_RESPONSE_SIZE);
@@ -96,7 +106,7 @@ mod tests {
     use tonic::codegen::{Service, http};
     use tonic::server::{Grpc as Server, NamedService, UnaryService};
     use tonic::service::Routes;
-    use tonic::transport::server::Server as Transport;
+    use tonic::transport::server::Server as GrpcServer;
 
     /// A gRPC health service with a fixed status for each known service.
     #[derive(Clone)]
@@ -152,7 +162,7 @@ mod tests {
     }
 
     async fn outcome(address: SocketAddr, service: &str) -> String {
-        match check(address, service).await {
+        match check(address, &Transport::Plaintext, service).await {
             Ok(()) => "healthy".to_owned(),
             Err(failure) => failure.to_string(),
         }
@@ -168,7 +178,7 @@ mod tests {
         ];
         let (address, incoming) = listen().await;
         let health = FakeHealth(Arc::new(statuses.into()));
-        let server = Transport::builder().add_service(health);
+        let server = GrpcServer::builder().add_service(health);
         tokio::spawn(server.serve_with_incoming(incoming));
         for (service, expected) in [
             ("", "healthy"),
@@ -188,7 +198,7 @@ mod tests {
     #[tokio::test]
     async fn missing_health_service_is_reported() {
         let (address, incoming) = listen().await;
-        let server = Transport::builder().add_routes(Routes::default());
+        let server = GrpcServer::builder().add_routes(Routes::default());
         tokio::spawn(server.serve_with_incoming(incoming));
         let expected =
             "the application does not implement the gRPC health service (grpc.health.v1.Health)";

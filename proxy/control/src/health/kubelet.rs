@@ -3,7 +3,7 @@
 //! <https://github.com/kubernetes/kubernetes/tree/master/pkg/probe/http>
 
 mod exchange;
-mod tls;
+pub(super) mod tls;
 
 use super::probe::HealthCheckError;
 use super::targets::ProbeTargets;

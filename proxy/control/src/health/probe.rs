@@ -2,10 +2,9 @@
 
 use std::error::Error;
 use std::io;
-use std::net::SocketAddr;
 use std::process::ExitStatus;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, ToSocketAddrs};
 
 const MAX_STATUS_LINE: usize = 1_024;
@@ -15,6 +14,10 @@ const MAX_STATUS_LINE: usize = 1_024;
 pub(super) enum HealthCheckError {
     #[error("cannot reach the application: {0}")]
     Io(#[from] io::Error),
+    #[error("the TLS handshake failed: {0}")]
+    Tls(io::Error),
+    #[error("the workload has no certificate for the check yet")]
+    NoCertificate,
     #[error("the application returned status {0}")]
     Status(u16),
     #[error("the response is not HTTP")]
@@ -55,12 +58,16 @@ pub(super) async fn tcp(address: impl ToSocketAddrs) -> Result<(), HealthCheckEr
 }
 
 /// Succeeds if `GET path` returns a status from 200 to 399.
-pub(super) async fn http(address: SocketAddr, path: &str) -> Result<(), HealthCheckError> {
-    let mut stream = TcpStream::connect(address).await?;
+pub(super) async fn http(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    host: &str,
+    path: &str,
+) -> Result<(), HealthCheckError> {
     let request = format!(
-        "GET {path} HTTP/1.1\r\nhost: {address}\r\nuser-agent: maille-proxy\r\nconnection: close\r\n\r\n"
+        "GET {path} HTTP/1.1\r\nhost: {host}\r\nuser-agent: maille-proxy\r\nconnection: close\r\n\r\n"
     );
     stream.write_all(request.as_bytes()).await?;
+    stream.flush().await?;
     let mut line = Vec::new();
     while !line.contains(&b'\n') {
         if line.len() > MAX_STATUS_LINE || stream.read_buf(&mut line).await? == 0 {
@@ -99,13 +106,14 @@ mod tests {
             stream.write_all(response.as_bytes()).await.unwrap();
             String::from_utf8_lossy(&request[..length]).into_owned()
         });
-        let outcome = match http(address, "/up?x=1").await {
+        let stream = TcpStream::connect(address).await.unwrap();
+        let outcome = match http(stream, "web.test", "/up?x=1").await {
             Ok(()) => "healthy".to_owned(),
             Err(failure) => failure.to_string(),
         };
         assert_eq!(outcome, expected, "for {response:?}");
         let request = application.await.unwrap();
-        assert!(request.starts_with("GET /up?x=1 HTTP/1.1\r\nhost: 127.0.0.1:"));
+        assert!(request.starts_with("GET /up?x=1 HTTP/1.1\r\nhost: web.test\r\n"));
     }
 
     #[tokio::test]

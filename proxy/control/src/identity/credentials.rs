@@ -162,6 +162,19 @@ impl Credentials {
     pub fn controller_tls(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.controller_tls)
     }
+
+    /// Returns the TLS config for a health check of the workload's own proxyless gRPC server,
+    /// which has the same identity.
+    pub(crate) fn own_application_tls(&self) -> Arc<ClientConfig> {
+        let expected = vec![self.certified_identity().into(), self.identity.clone()];
+        let verifier = SpiffeVerifier::new(self.root_store.clone(), expected, &PROVIDER);
+        let mut config = ClientConfig::clone(&self.controller_tls);
+        config
+            .dangerous()
+            .set_certificate_verifier(Arc::new(verifier));
+        config.resumption = Resumption::disabled();
+        Arc::new(config)
+    }
 }
 
 impl fmt::Debug for Credentials {

@@ -3,9 +3,9 @@
 
 use super::credentials::{self, CredentialError, CredentialParts, Credentials};
 use super::key::{KeyError, PrivateKey};
+use super::succession::trusted_roots;
 use super::verify::check_identity;
 use crate::controllers::{ChannelError, call_with_timeout, connect, urgent};
-use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use proxy_core::config::HostPort;
 use rustls::ClientConfig;
@@ -32,10 +32,8 @@ const SKEW_WARNING: Duration = Duration::from_secs(2);
 /// A permanent failure to join the mesh.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinFailure {
-    /// The token is expired, used, revoked or unknown.
-    #[error(
-        "controller {controller} rejected the join token `{token}`: {reason}; create a new one with `maille token create`"
-    )]
+    /// The token is invalid, or does not admit this host. The reason has the remedy.
+    #[error("controller {controller} rejected the join token `{token}`: {reason}")]
     TokenRejected {
         /// The controller that rejected the token.
         controller: HostPort,
@@ -134,11 +132,12 @@ pub(super) struct RequestedId {
     pub(super) workload: String,
 }
 
-/// Requests the first certificate with a join token. The caller owns the key, so that a retry
-/// repeats the same request.
+/// Requests the first certificate with a join token and its JWT, if any. The caller owns the key,
+/// so that a retry repeats the same request.
 pub(super) async fn join(
     controller: &HostPort,
     token: &JoinToken,
+    jwt: &str,
     requested: &RequestedId,
     key: &PrivateKey,
 ) -> Result<Credentials, IssueError> {
@@ -147,6 +146,7 @@ pub(super) async fn join(
     let request = CertifyRequest {
         csr: key.csr()?.into(),
         join_token: token.to_string(),
+        join_jwt: jwt.to_owned(),
         workload: requested.workload.clone(),
         ..CertifyRequest::default()
     };
@@ -230,7 +230,7 @@ pub(super) async fn certify_application(
     parse_response(controller, issued, &requested, key)
 }
 
-/// Fetches the controller's roots, and returns those whose hash the token pins.
+/// Fetches the controller's roots, and returns those that the token pins, and their successors.
 async fn fetch_roots(
     controller: &HostPort,
     token: &JoinToken,
@@ -238,13 +238,7 @@ async fn fetch_roots(
     let channel = connect(controller, urgent(credentials::bootstrap_config())).await?;
     let mut client = IdentityClient::new(channel);
     let bundle = call(controller, client.bundle(BundleRequest {})).await?;
-    let is_pinned = |root: &Bytes| {
-        let hash = digest(&SHA256, root);
-        let pinned = |pinned: &[u8; 32]| hash.as_ref() == pinned;
-        token.roots_sha256.iter().any(pinned)
-    };
-    let roots = bundle.roots.into_iter().filter(is_pinned);
-    let roots: Vec<_> = roots.map(certificate).collect();
+    let roots = trusted_roots(bundle, &token.roots_sha256);
     if roots.is_empty() {
         let controller = controller.clone();
         return Err(JoinFailure::RootMismatch { controller }.into());

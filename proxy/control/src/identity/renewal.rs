@@ -2,8 +2,10 @@
 //! tracks the trust roots, and publishes each change.
 
 mod join;
+mod new_token;
 mod readmission;
 
+use self::new_token::NewToken;
 use self::readmission::Readmission;
 use super::bootstrap::JoinMethod;
 use super::credentials::Credentials;
@@ -50,6 +52,8 @@ pub struct IdentitySettings {
     pub controllers: Controllers,
     /// How to obtain the first certificate.
     pub join_method: JoinMethod,
+    /// The file with the JWT that the join token requires.
+    pub jwt_file: Option<PathBuf>,
     /// The required trust domain. `None` accepts that of the token or the stored certificate.
     pub trust_domain: Option<String>,
     /// The required namespace.
@@ -103,6 +107,7 @@ pub struct Identity {
     stored: Weak<Credentials>,
     lockout: watch::Sender<Option<Lockout>>,
     has_rejoined: Arc<AtomicBool>,
+    is_joining_again: watch::Receiver<bool>,
 }
 
 impl Identity {
@@ -116,6 +121,7 @@ impl Identity {
             stored: Weak::new(),
             lockout: watch::Sender::default(),
             has_rejoined: Arc::default(),
+            is_joining_again: watch::channel(false).1,
         }
     }
 
@@ -148,6 +154,15 @@ impl Identity {
     /// Subscribes to the reason why there is no usable certificate, if that needs an operator.
     pub fn last_error(&self) -> watch::Receiver<Option<String>> {
         self.last_error.clone()
+    }
+
+    /// Waits until a new join token has been tried, which may change what the host can register.
+    pub(crate) async fn wait_for_join(&mut self) {
+        drop(
+            self.is_joining_again
+                .wait_for(|is_joining| !is_joining)
+                .await,
+        );
     }
 
     /// Waits for the first certificate.
@@ -188,7 +203,10 @@ pub fn start(
     let stored = current.as_ref().map_or_else(Weak::new, Arc::downgrade);
     let (credentials_tx, credentials) = watch::channel(valid);
     let (error_tx, last_error) = watch::channel(None);
+    let settings = Arc::new(settings);
+    let new_token = NewToken::new(Arc::clone(&settings), current.as_deref());
     let identity = Identity {
+        is_joining_again: new_token.pending(),
         credentials,
         last_error,
         stored,
@@ -196,7 +214,7 @@ pub fn start(
         has_rejoined: Arc::default(),
     };
     let renewer = Renewer {
-        settings: Arc::new(settings),
+        settings,
         identity: identity.clone(),
         store,
         credentials_tx,
@@ -210,7 +228,7 @@ pub fn start(
         store_task: None,
         stopping: tasks.stopping(),
     };
-    tasks.spawn_vital_fallible("identity", renewer.run(current));
+    tasks.spawn_vital_fallible("identity", renewer.run(current, new_token));
     Ok(identity)
 }
 
@@ -257,7 +275,11 @@ struct Renewer {
 }
 
 impl Renewer {
-    async fn run(mut self, current: Option<Arc<Credentials>>) -> Result<(), IdentityError> {
+    async fn run(
+        mut self,
+        current: Option<Arc<Credentials>>,
+        new_token: NewToken,
+    ) -> Result<(), IdentityError> {
         let stopping = self.stopping.clone();
         tokio::select! {
             () = stopping.cancelled() => {
@@ -267,13 +289,14 @@ impl Renewer {
                 }
                 Ok(())
             }
-            result = self.renewal_loop(current) => result,
+            result = self.renewal_loop(current, new_token) => result,
         }
     }
 
     async fn renewal_loop(
         &mut self,
         current: Option<Arc<Credentials>>,
+        mut new_token: NewToken,
     ) -> Result<(), IdentityError> {
         let mut current = match current {
             Some(current) => current,
@@ -299,6 +322,12 @@ impl Renewer {
                 joined = readmission.run(&current) => {
                     self.forget_history();
                     self.install(joined?).await
+                }
+                joined = new_token.run(&current) => {
+                    self.forget_history();
+                    let installed = self.install(joined?).await;
+                    new_token.finish();
+                    installed
                 }
             };
         }

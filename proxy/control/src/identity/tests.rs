@@ -81,6 +81,8 @@ impl Service for FakeIssuer {
         Ok(Response::new(BundleResponse {
             trust_domain: TRUST_DOMAIN.into(),
             roots: vec![Bytes::copy_from_slice(&self.authority.root)],
+            cross_signed: Vec::new(),
+            retired_roots: Vec::new(),
         }))
     }
 
@@ -206,6 +208,7 @@ impl Fixture {
             service_account: None,
             workload: "shop/web-1".into(),
             directory: self.directory.path().to_owned(),
+            jwt_file: None,
         }
     }
 

@@ -48,7 +48,8 @@ fn is_local_address(address: IpAddr) -> bool {
 }
 
 fn instance_port(port: &PortConfig, health: &PortHealth) -> InstancePort {
-    let health = match health.get(&port.port) {
+    let status = health.get(&port.port);
+    let health = match status.map(|status| status.health) {
         Some(Health::Healthy) => v1::Health::Healthy,
         Some(Health::Unhealthy) => v1::Health::Unhealthy,
         Some(Health::Unknown) | None => v1::Health::Unknown,
@@ -66,6 +67,7 @@ fn instance_port(port: &PortConfig, health: &PortHealth) -> InstancePort {
         port: port.port.into(),
         protocol: protocol.into(),
         health: health.into(),
+        last_failure: status.map(|it| it.last_failure.clone()).unwrap_or_default(),
         application: port
             .application
             .map_or_else(String::new, |address| address.to_string()),

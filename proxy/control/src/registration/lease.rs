@@ -7,7 +7,7 @@ use crate::health::{Health, PortHealth};
 use crate::identity::{Credentials, Identity};
 use proxy_core::config::{Config, HostPort};
 use proxy_core::util::net;
-use proxy_core::util::supervise::Tasks;
+use proxy_core::util::supervise::{Readiness, ReadinessGuard, Tasks};
 use proxy_rules::snapshot::InboundStatus;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -48,6 +48,8 @@ pub struct RegistrationSettings {
     pub inbound_status: Option<watch::Sender<InboundStatus>>,
     /// The ports whose inbound connections go to the proxy. `None` while they are not known yet.
     pub redirected_ports: watch::Receiver<Option<PortSet>>,
+    /// The proxy's readiness, which a refused registration takes away.
+    pub readiness: Readiness,
 }
 
 /// Whether the workload is currently registered.
@@ -135,6 +137,7 @@ pub fn start(
         connection: None,
         controller_ip: None,
         registered_level: 0,
+        refusal: None,
     };
     lease.set_inbound_status(InboundStatus::Requested);
     let abandoned = CancellationToken::new();
@@ -209,6 +212,8 @@ struct LeaseTask {
     controller_ip: Option<IpAddr>,
     /// The mesh's feature level at the last registration. It decides which fields were stored.
     registered_level: u32,
+    /// Keeps the proxy unready while the controllers refuse its name or its labels.
+    refusal: Option<ReadinessGuard>,
 }
 
 impl LeaseTask {
@@ -231,6 +236,7 @@ impl LeaseTask {
             match outcome {
                 Ok(lease) => {
                     backoff.reset();
+                    self.refusal = None;
                     self.state_tx.send_replace(RegistrationState::Registered);
                     let (shortest, longest) = LEASE_BOUNDS;
                     let interval = lease.clamp(shortest, longest) / 3;
@@ -241,6 +247,7 @@ impl LeaseTask {
                 Err(error) => {
                     self.connection = None;
                     self.state_tx.send_replace(RegistrationState::Unknown);
+                    self.note_refusal(&error);
                     if error.is_lease_expired() {
                         // The controllers are back, and the workload is unreachable until it
                         // registers.
@@ -275,6 +282,23 @@ impl LeaseTask {
             }
         }
         self.register().await
+    }
+
+    fn note_refusal(&mut self, error: &RpcError) {
+        if let RpcError::Status(status) = error
+            && matches!(
+                status.code(),
+                Code::FailedPrecondition | Code::PermissionDenied
+            )
+        {
+            let condition = format!(
+                "the registration of {}",
+                self.settings.config.workload.node()
+            );
+            let unready = || self.settings.readiness.wait_for(condition);
+            let guard = self.refusal.get_or_insert_with(unready);
+            guard.set_reason(Some(status.message().to_owned()));
+        }
     }
 
     fn set_inbound_status(&self, status: InboundStatus) {
@@ -332,7 +356,7 @@ impl LeaseTask {
     /// unknown until the proxy has its current policies.
     async fn health(&mut self) -> Result<PortHealth, RpcError> {
         let mut health = self.health.borrow_and_update().clone();
-        let is_serving = health.values().any(|port| *port == Health::Healthy);
+        let is_serving = health.values().any(|port| port.health == Health::Healthy);
         if is_serving && !self.has_policies {
             // If this attempt times out, the arrival of the policies starts the next.
             self.awaits_policies = true;
@@ -340,8 +364,8 @@ impl LeaseTask {
         }
         self.awaits_policies = is_serving && !self.has_policies;
         for port in health.values_mut() {
-            if self.awaits_policies && *port == Health::Healthy {
-                *port = Health::Unknown;
+            if self.awaits_policies && port.health == Health::Healthy {
+                port.health = Health::Unknown;
             }
         }
         Ok(health)
@@ -387,7 +411,7 @@ impl LeaseTask {
         let response = call(client.register(request)).await?;
         self.committed = true;
         self.registered_level = response.feature_level;
-        if health.values().all(|health| *health == Health::Healthy) {
+        if health.values().all(|port| port.health == Health::Healthy) {
             self.registered_healthy.send_replace(true);
         }
         self.update_controllers(&response.controllers);
@@ -490,6 +514,7 @@ impl LeaseTask {
 
     /// Returns a client on the current channel, or connects to the first reachable controller.
     async fn client(&mut self) -> Result<RegistrationClient<Channel>, RpcError> {
+        self.identity.wait_for_join().await;
         let credentials = self.identity.wait_for_credentials().await;
         if let Some((channel, used, _)) = &self.connection
             && Arc::ptr_eq(used, &credentials)

@@ -10,7 +10,7 @@ use crate::testing::{CallerIdentity, FakeController, TestCa, serve};
 use parking_lot::Mutex;
 use proxy_core::config::Config;
 use proxy_core::testing::eventually;
-use proxy_core::util::supervise::{Tasks, tasks};
+use proxy_core::util::supervise::{Readiness, Tasks, tasks};
 use proxy_rules::snapshot::{InboundStatus, Snapshot};
 use proxy_rules::testing::spiffe;
 use std::net::IpAddr;
@@ -179,10 +179,11 @@ async fn fixture_at(
         service_account: None,
         workload: config.workload.node(),
         directory: directory.path().to_owned(),
+        jwt_file: None,
     };
     let (_, snapshots) = watch::channel(Arc::new(Snapshot::default()));
     let identity = identity::start(settings, snapshots, &tasks).unwrap();
-    let ports = [(80, Health::Healthy), (81, Health::Unknown)];
+    let ports = [(80, Health::Healthy.into()), (81, Health::Unknown.into())];
     let (health, receiver) = watch::channel(PortHealth::from(ports));
     let addresses = watch::Sender::new(config.workload.addresses.clone());
     let settings = RegistrationSettings {
@@ -192,6 +193,7 @@ async fn fixture_at(
         addresses: addresses.clone(),
         mesh: Mesh::Envoy,
         inbound_status,
+        readiness: Readiness::default(),
     };
     Fixture {
         registration: start(settings, identity, receiver, &tasks),
@@ -266,7 +268,7 @@ async fn health_change_is_registered_at_once() {
     })
     .await;
     fixture.health.send_modify(|ports| {
-        ports.insert(81, Health::Unhealthy);
+        ports.insert(81, Health::Unhealthy.into());
     });
     let calls = || {
         let calls = fixture.registry.calls();
@@ -287,7 +289,7 @@ async fn uncommitted_health_change_is_sent_again() {
     .await;
     *fixture.registry.fail_registration.lock() = true;
     fixture.health.send_modify(|ports| {
-        ports.insert(81, Health::Unhealthy);
+        ports.insert(81, Health::Unhealthy.into());
     });
     let after = || {
         let calls = fixture.registry.calls();
@@ -316,7 +318,7 @@ async fn workload_with_a_lease_does_not_wait_for_its_policies_again() {
     status.send_replace(InboundStatus::Missing);
     *fixture.registry.fail_registration.lock() = true;
     fixture.health.send_modify(|ports| {
-        ports.insert(81, Health::Unhealthy);
+        ports.insert(81, Health::Unhealthy.into());
     });
     called("80 Healthy, 81 Unhealthy").await;
     assert_eq!(*status.borrow(), InboundStatus::Missing);

@@ -1,6 +1,7 @@
 //! Health check configuration for a port.
 
 use super::values::duration_text;
+use http::uri::Authority;
 use maille_process::config::FieldReader;
 use serde::Serialize;
 use std::ops::RangeInclusive;
@@ -25,6 +26,12 @@ pub struct HealthCheck {
     /// The probe to run.
     #[serde(flatten)]
     pub probe: HealthProbe,
+    /// The port to probe instead of the application's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
+    /// Whether to use TLS. The server's certificate is not verified.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub tls: bool,
     /// The time between checks. Capped at one second while the application is not serving.
     #[serde(serialize_with = "duration_text")]
     pub interval: Duration,
@@ -47,8 +54,11 @@ pub enum HealthProbe {
     Http {
         /// Starts with `/`.
         path: String,
+        /// The `Host` header and the TLS server name. Defaults to the address.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        host: Option<String>,
     },
-    /// `grpc.health.v1.Health/Check` over plaintext HTTP/2 returns `SERVING`.
+    /// `grpc.health.v1.Health/Check` returns `SERVING`.
     Grpc {
         /// The service to check. Empty means the whole server.
         service: String,
@@ -63,6 +73,11 @@ pub enum HealthProbe {
 impl HealthCheck {
     pub(super) fn read(mut fields: FieldReader) -> Self {
         let probe = HealthProbe::read(&mut fields);
+        let port = fields.number("port", super::workload::PORT);
+        let tls = fields.boolean("tls").unwrap_or_default();
+        if matches!(probe, HealthProbe::Exec { .. }) && (tls || port.is_some()) {
+            fields.error("exec", "cannot be combined with port or tls; remove those");
+        }
         let interval = fields.duration("interval", INTERVAL);
         let interval = interval.unwrap_or(Duration::from_secs(5));
         let timeout = fields.duration("timeout", TIMEOUT);
@@ -72,6 +87,8 @@ impl HealthCheck {
         fields.finish();
         Self {
             probe,
+            port,
+            tls,
             interval,
             timeout,
             healthy_after,
@@ -98,8 +115,12 @@ fn read_http(mut fields: FieldReader) -> HealthProbe {
         let text = format!("{path:?}: must start with / and be plain ASCII");
         fields.error("path", text);
     }
+    let host: Option<Authority> = fields.string("host");
     fields.finish();
-    HealthProbe::Http { path }
+    HealthProbe::Http {
+        path,
+        host: host.as_ref().map(Authority::to_string),
+    }
 }
 
 fn read_grpc(mut fields: FieldReader) -> HealthProbe {

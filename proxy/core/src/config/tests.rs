@@ -124,7 +124,7 @@ colour: red
             "listen.metrics: 127.0.0.1:4740 is already used by listen.outbound",
             "workers: 0: must be an integer from 1 to 64",
             "drainTimeout: \"fast\": expected a duration such as 250ms, 1.5s, 1m30s or 7d",
-            "colour: unknown field; valid fields are: controllers, controllerResolvers, joinToken, joinTokenFile, serviceAccountTokenFile, rootsFile, dataDir, trustDomain, workload, workloads, listen, advertise, egress, virtualRanges, redirection, resolvers, http, tcp, clientAddress, workers, drainTimeout, drainDelay, log, logFormat, probes, agent, workloadApi, gateway",
+            "colour: unknown field; valid fields are: controllers, controllerResolvers, joinToken, joinTokenFile, joinJwtFile, serviceAccountTokenFile, rootsFile, dataDir, trustDomain, workload, workloads, listen, advertise, egress, virtualRanges, redirection, resolvers, dnsServer, http, tcp, clientAddress, workers, drainTimeout, drainDelay, log, logFormat, probes, agent, workloadApi, gateway",
         ],
     );
 }

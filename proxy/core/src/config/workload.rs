@@ -22,7 +22,8 @@ pub(super) const PORT: RangeInclusive<u16> = 1..=65_535;
 pub struct WorkloadConfig {
     /// Must match the namespace of the workload's identity.
     pub namespace: DnsLabel,
-    /// Unique within the namespace. Outside Kubernetes, it must be a DNS label.
+    /// Unique within the namespace. Outside Kubernetes, it must be a DNS label, and defaults to the
+    /// host's name.
     pub name: DnsSubdomain,
     /// The identity's expected service account. If `None`, the join token or stored certificate
     /// decides.
@@ -81,7 +82,9 @@ impl FromStr for Addresses {
 impl WorkloadConfig {
     pub(super) fn read(mut fields: FieldReader, layout: WorkloadLayout) -> Option<ParsedWorkload> {
         fields.require("namespace");
-        fields.require("name");
+        if layout != WorkloadLayout::Single {
+            fields.require("name");
+        }
         let has_addresses = fields.has("addresses");
         if layout == WorkloadLayout::Pod && !has_addresses {
             let text = "is missing; set it to the pod's IP addresses (status.podIPs)";
@@ -90,6 +93,7 @@ impl WorkloadConfig {
         let namespace = fields.string("namespace");
         let name = match layout {
             WorkloadLayout::Pod => fields.string("name"),
+            WorkloadLayout::Single if !fields.has("name") => default_name(&fields),
             WorkloadLayout::Single | WorkloadLayout::Multiple => {
                 fields.string::<DnsLabel>("name").map(DnsSubdomain::from)
             }
@@ -149,6 +153,33 @@ impl WorkloadConfig {
     pub fn node(&self) -> String {
         format!("{}/{}", self.namespace, self.name)
     }
+}
+
+fn default_name(fields: &FieldReader) -> Option<DnsSubdomain> {
+    let host = rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned();
+    let name = name_of_host(&host);
+    if name.is_none() {
+        let text =
+            format!("is missing, and the host's name {host:?} cannot take its place; set either");
+        fields.error("name", text);
+    }
+    name
+}
+
+/// Returns the first label of a host's name, unless every host might have it.
+pub(super) fn name_of_host(host: &str) -> Option<DnsSubdomain> {
+    let label = host
+        .split('.')
+        .next()?
+        .to_ascii_lowercase()
+        .replace('_', "-");
+    if label == "localhost" {
+        return None;
+    }
+    label.parse::<DnsLabel>().ok().map(DnsSubdomain::from)
 }
 
 fn validate_ports(fields: &FieldReader, ports: &[PortConfig]) {

@@ -4,7 +4,7 @@ use super::ejection::FailureRecord;
 use super::hashing::endpoint_hash;
 use super::history::{ClusterHistory, EndpointHistory};
 use parking_lot::Mutex;
-use proxy_rules::snapshot::{Endpoint, MeshAddress, OutlierConfig};
+use proxy_rules::snapshot::{Endpoint, MeshAddress, OutlierConfig, Protocol};
 use std::mem::discriminant;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -13,11 +13,16 @@ use tokio::time::Instant;
 
 /// An endpoint's identity across snapshots. Pods reuse addresses, and a new pod must not inherit
 /// its predecessor's statistics.
-pub(super) type EndpointKey = (SocketAddr, Arc<str>, Option<MeshAddress>);
+pub(super) type EndpointKey = (SocketAddr, Arc<str>, Option<MeshAddress>, Protocol);
 
 pub(super) fn key(endpoint: &Endpoint) -> EndpointKey {
     let workload = endpoint.workload.clone();
-    (endpoint.address, workload, endpoint.mesh.clone())
+    (
+        endpoint.address,
+        workload,
+        endpoint.mesh.clone(),
+        endpoint.protocol,
+    )
 }
 
 /// The outcome of a request or connection, for outlier ejection.

@@ -5,7 +5,7 @@ mod meshes;
 mod simulation;
 
 use super::*;
-use proxy_rules::snapshot::{ClusterLimits, HashKey, OutlierConfig, RetryBudget};
+use proxy_rules::snapshot::{ClusterLimits, HashKey, OutlierConfig, Protocol, RetryBudget};
 use std::collections::HashSet;
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ fn endpoint(number: u16) -> Endpoint {
         health: EndpointHealth::Healthy,
         weight: 1,
         mesh: None,
+        protocol: Protocol::Detect,
     }
 }
 
@@ -60,6 +61,8 @@ fn cluster(balancing: Balancing) -> Cluster {
             max_ejection_percent: 50,
         }),
         limits: ClusterLimits::default(),
+        closes_connections: false,
+        opaque_needs_healthy: false,
     }
 }
 

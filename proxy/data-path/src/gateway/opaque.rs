@@ -54,7 +54,10 @@ impl OpaqueRoute {
         let router = &server.router;
         // Boxed, so that the task of an open connection stays small.
         let connected = Box::pin(router.connect(destination, &self.backends, &info, record)).await;
-        let UpstreamConnection { upstream, guard } = match connected {
+        let UpstreamConnection {
+            upstream,
+            mut guard,
+        } = match connected {
             Ok(connected) => connected,
             Err(error) => {
                 tracing::debug!(%error, "cannot connect to the route's backend");
@@ -63,12 +66,17 @@ impl OpaqueRoute {
             }
         };
         let open = self.recorder.open(&server.shared.metrics);
-        let revoked = wait_until_denied(client, &self.server_name);
+        let revoked = async {
+            tokio::select! {
+                () = wait_until_denied(client, &self.server_name) => {}
+                () = guard.connection.evicted() => {}
+            }
+        };
         let relayed = relay(stream, upstream, FirstLine::DONE, &open.metrics, revoked).await;
-        if relayed.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
+        let was_closed = relayed.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+        if was_closed && !guard.connection.is_evicted() {
             self.recorder.record.reason = Some(EndReason::Revoked);
         }
-        drop(guard);
     }
 }
 

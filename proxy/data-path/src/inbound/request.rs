@@ -15,7 +15,6 @@ use proxy_rules::filter::{
     Filter, FilterContext, Filters, ForwardedForFilter, HeaderChange, HeaderChanges,
 };
 use proxy_rules::policy::PeerIdentity;
-use proxy_rules::snapshot::Protocol;
 use proxy_wire::http::{
     Body, BoxedRequest, ConnectionAuth, FORWARDED_CLIENT_CERT, Failure, Handler, HttpClient,
     LINKERD_CLIENT_ID, ResponseGuard, ResponseStyle, failure_response, filter_response,
@@ -289,11 +288,7 @@ fn xfcc_filter(local_id: Option<&str>, peer: &PeerIdentity) -> Option<Filter> {
 
 /// Returns the client for the port's application, and sets the HTTP version that the port requires.
 fn application<'a>(view: &'a PortView, version: &mut Version) -> Option<&'a Arc<HttpClient>> {
-    match view.policy.protocol {
-        Protocol::Http1 if *version == Version::HTTP_2 => *version = Version::HTTP_11,
-        Protocol::Http2 | Protocol::Grpc => *version = Version::HTTP_2,
-        _ => {}
-    }
+    view.policy.protocol.convert(version);
     match *version {
         Version::HTTP_2 => view.http2.as_ref(),
         _ => view.application.as_ref(),

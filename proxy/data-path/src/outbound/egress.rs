@@ -9,6 +9,7 @@ use proxy_core::util::net;
 use proxy_rules::snapshot::{EgressMode, EgressPolicy, Resolution};
 use proxy_wire::http::Failure;
 use proxy_wire::tcp::Stream;
+use std::future::pending;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,8 +103,13 @@ impl Outbound {
             Ok(upstream) => {
                 let mut recorder = self.shared.record_connection(Direction::Outbound, "");
                 recorder.record.server.address = Some(destination);
-                self.relay(Stream::new(stream), Stream::new(upstream), recorder)
-                    .await;
+                self.relay(
+                    Stream::new(stream),
+                    Stream::new(upstream),
+                    recorder,
+                    pending(),
+                )
+                .await;
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot connect to a destination outside the mesh");

@@ -7,7 +7,6 @@ use maille_process::logging::error_chain;
 use proxy_core::telemetry::recorder::Recorder;
 use proxy_wire::http::{Failure, reject_connection};
 use proxy_wire::tcp::{FirstLine, Stream, relay};
-use std::future::pending;
 
 impl Outbound {
     /// Relays a connection to an endpoint of `listener`, over `ready` if that is connected already.
@@ -53,24 +52,29 @@ impl Outbound {
             }
         };
         match connected {
-            Ok(UpstreamConnection { upstream, guard }) => {
-                self.relay(stream, upstream, recorder).await;
-                drop(guard);
+            // It may have been opened before the client's first byte.
+            Ok(UpstreamConnection { guard, .. }) if guard.connection.is_evicted() => stream.reset(),
+            Ok(UpstreamConnection {
+                upstream,
+                mut guard,
+            }) => {
+                let evicted = guard.connection.evicted();
+                self.relay(stream, upstream, recorder, evicted).await;
             }
             Err(error) => self.reject_unreachable(stream, &error, recorder),
         }
     }
 
-    /// Relays a connection until both sides have closed.
+    /// Relays a connection until both sides have closed, or `evicted` completes.
     pub(super) async fn relay(
         &self,
         client: Stream,
         upstream: Stream,
         mut recorder: Box<Recorder>,
+        evicted: impl Future<Output = ()>,
     ) {
         let open = recorder.open(&self.shared.metrics);
-        if let Err(error) = relay(client, upstream, FirstLine::DONE, &open.metrics, pending()).await
-        {
+        if let Err(error) = relay(client, upstream, FirstLine::DONE, &open.metrics, evicted).await {
             let service = &*recorder.record.service;
             tracing::debug!(%error, service, "outbound connection failed");
         }

@@ -2,12 +2,13 @@
 
 use super::clusters::{ClusterBalancer, TriedEndpoints};
 use super::connect_timeout::SlowEndpoint;
-use super::destination::{BoundBackends, Destination};
+use super::destination::{BoundBackend, BoundBackends, Destination};
 use super::endpoint::{EndpointClient, OpaqueError};
 use super::{ClientInfo, Router};
 use crate::balance::{AttemptOutcome, CircuitPermit, EndpointLease, Verdict};
 use proxy_core::telemetry::metrics::ConnectionGuard;
 use proxy_core::telemetry::record::{DENIED, Record};
+use proxy_rules::snapshot::{Endpoint, OpenConnection};
 use proxy_wire::http::TunnelError;
 use proxy_wire::tcp::Stream;
 use std::sync::Weak;
@@ -32,6 +33,8 @@ pub(crate) struct UpstreamGuard {
     _lease: EndpointLease<EndpointClient>,
     _permit: CircuitPermit,
     _opened: ConnectionGuard,
+    /// Tells when a policy closes the connection, because its endpoint has left.
+    pub connection: OpenConnection,
 }
 
 impl Router {
@@ -58,6 +61,11 @@ impl Router {
         let mut tried = TriedEndpoints::new();
         let (mut refreshed, mut slow, mut resumed) = (false, SlowEndpoint::None, None);
         loop {
+            if cluster.lacks_healthy_endpoint() {
+                return Err(OpaqueError::Unavailable(
+                    "the service has no healthy endpoints",
+                ));
+            }
             let lease = resumed
                 .take()
                 .map(EndpointLease::pinned)
@@ -88,13 +96,20 @@ impl Router {
             if let Some(until) = report_outcome(cluster, &lease, &connected) {
                 self.shared.traffic.eject(record, until);
             }
-            let error = match connected {
-                Ok(mut upstream) => {
+            let counted = connected.and_then(|upstream| {
+                Ok((
+                    upstream,
+                    self.count_connection(backend, &lease.state.endpoint)?,
+                ))
+            });
+            let error = match counted {
+                Ok((mut upstream, connection)) => {
                     upstream.charge_stalls(&backend.stalls);
                     let guard = UpstreamGuard {
                         _opened: lease.state.data.load.track_connection(),
                         _lease: lease,
                         _permit: permit,
+                        connection,
                     };
                     return Ok(UpstreamConnection { upstream, guard });
                 }
@@ -119,6 +134,20 @@ impl Router {
             let endpoint = lease.state.endpoint.address;
             tracing::debug!(%error, %endpoint, "cannot connect to the endpoint; trying another");
         }
+    }
+
+    /// Fails if the endpoint has left its service while the connection was being opened.
+    fn count_connection(
+        &self,
+        backend: &BoundBackend,
+        endpoint: &Endpoint,
+    ) -> Result<OpenConnection, OpaqueError> {
+        let resolver = &self.shared.resolver;
+        let connections = resolver.connections();
+        let counted = connections.open(&backend.name, endpoint, resolver.snapshots());
+        counted.ok_or(OpaqueError::Unavailable(
+            "the endpoint has left the service",
+        ))
     }
 }
 

@@ -10,7 +10,7 @@ use http::{HeaderValue, Response, Version};
 use proxy_core::telemetry::metrics::LocalityLoad;
 use proxy_core::util::dns_client::DialledAddress;
 use proxy_core::util::net::{ConnectError, Dialer};
-use proxy_rules::snapshot::{Cluster, Endpoint, MeshProtocol};
+use proxy_rules::snapshot::{Cluster, Endpoint, MeshProtocol, Protocol};
 use proxy_wire::h1_syntax::Verbatim;
 use proxy_wire::http::{
     Body, BoxedRequest, ConnectionAuth, ExchangeError, Failure, HttpClient, TunnelError, exchange,
@@ -37,6 +37,8 @@ pub(super) struct EndpointClient {
     pub(super) tls: Option<Box<BackendTls>>,
     /// Whether the endpoint is in a peered mesh, to whose controllers its sidecar reports.
     is_remote: bool,
+    /// The declared protocol of an endpoint that has no sidecar to convert its requests.
+    protocol: Protocol,
 }
 
 /// How an endpoint is reached.
@@ -94,6 +96,7 @@ impl EndpointClient {
             gateway: None,
             tls: None,
             is_remote: endpoint.is_remote(),
+            protocol: endpoint.protocol,
         }
     }
 
@@ -109,6 +112,7 @@ impl EndpointClient {
             gateway: None,
             tls: None,
             is_remote: false,
+            protocol: Protocol::Detect,
         }
     }
 
@@ -122,6 +126,8 @@ impl EndpointClient {
         let timeout = self.timeout.limit;
         if let Some(backend) = &self.gateway {
             backend.convert(&mut request);
+        } else {
+            self.protocol.convert(request.version_mut());
         }
         if let Some(tls) = &self.tls {
             if request.version() == Version::HTTP_2 {

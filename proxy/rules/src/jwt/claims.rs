@@ -32,7 +32,7 @@ impl Claims {
     }
 
     /// Returns whether a claim, one of its elements or one of its scopes matches a rule's value.
-    pub(crate) fn matches(&self, name: &str, value: &str) -> bool {
+    pub fn matches(&self, name: &str, value: &str) -> bool {
         let Some(pattern) = ClaimPattern::parse(value) else {
             return false;
         };

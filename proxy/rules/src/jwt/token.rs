@@ -10,7 +10,7 @@ use jsonwebtoken::{Algorithm, DecodingKey, crypto};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use xds_api::jwt::{CLOCK_SKEW_SECONDS, Jwk};
+use xds_api::jwt::{CLOCK_SKEW_SECONDS, Jwk, JwkSet, MAX_TOKEN_BYTES};
 
 /// The keys that are tried for one token. A token without a key ID would otherwise cost a signature
 /// check for every key of its issuer.
@@ -236,6 +236,29 @@ pub(super) fn verify(
         return Err(TokenError::WrongType);
     }
     VerifiedToken::new(payload, validity, claim_headers)
+}
+
+/// Verifies a token outside a request, for one issuer and audience. `now` is in Unix seconds.
+pub fn verify_for(
+    token: &str,
+    issuer: &str,
+    audience: &str,
+    keys: JwkSet,
+    now: i64,
+) -> Result<Claims, TokenError> {
+    if token.len() > MAX_TOKEN_BYTES {
+        return Err(TokenError::TooLarge);
+    }
+    let issuer = TrustedIssuer {
+        issuer: issuer.to_owned(),
+        audiences: vec![audience.to_owned()],
+        audience_claims: Vec::new(),
+        token_types: Vec::new(),
+        keys: keys.keys,
+        is_fetched: false,
+    };
+    let unused = KeyRefreshQueue::default();
+    Ok(verify(token.as_bytes(), &[issuer], &[], now, &unused)?.claims)
 }
 
 /// Checks the claims of a token whose signature, times and type are taken to be valid. The first

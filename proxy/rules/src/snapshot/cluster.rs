@@ -1,6 +1,7 @@
 //! Clusters and endpoints: load balancing, outlier detection and circuit breakers of one service
 //! port.
 
+use super::Protocol;
 use crate::host_port::HostPort;
 use crate::serialize::readable;
 use serde::{Serialize, Serializer};
@@ -153,6 +154,12 @@ pub struct Cluster {
     /// Whether the port is declared as HTTP/2 or gRPC. Only gateways use this.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_http2: bool,
+    /// Whether an opaque connection fails rather than use an unhealthy endpoint.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub opaque_needs_healthy: bool,
+    /// Whether opaque connections close when their endpoint is removed or unhealthy.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub closes_connections: bool,
 }
 
 /// The health that an endpoint reports.
@@ -163,6 +170,8 @@ pub enum EndpointHealth {
     Healthy,
     /// The endpoint receives traffic only if no endpoint is healthy.
     Unhealthy,
+    /// The endpoint keeps its open connections, and receives no new traffic.
+    Draining,
 }
 
 /// The protocol that a meshed endpoint speaks inside mTLS.
@@ -234,6 +243,9 @@ pub struct Endpoint {
     pub health: EndpointHealth,
     /// The weight relative to the other endpoints. At least 1.
     pub weight: u32,
+    /// The declared protocol of an endpoint without a sidecar.
+    #[serde(skip_serializing_if = "is_detected")]
+    pub protocol: Protocol,
     /// `None` if the endpoint is reached in plaintext.
     #[serde(flatten, serialize_with = "mesh_fields")]
     pub mesh: Option<MeshAddress>,
@@ -258,6 +270,14 @@ impl Endpoint {
 )]
 fn is_local_rank(rank: &u32) -> bool {
     *rank == 0
+}
+
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde calls it with a reference"
+)]
+fn is_detected(protocol: &Protocol) -> bool {
+    *protocol == Protocol::Detect
 }
 
 fn mesh_fields<S: Serializer>(mesh: &Option<MeshAddress>, out: S) -> Result<S::Ok, S::Error> {

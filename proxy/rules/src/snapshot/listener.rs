@@ -29,6 +29,15 @@ pub enum Protocol {
 }
 
 impl Protocol {
+    /// Sets the HTTP version that a port with this protocol requires.
+    pub fn convert(self, version: &mut http::Version) {
+        match self {
+            Self::Http1 if *version == http::Version::HTTP_2 => *version = http::Version::HTTP_11,
+            Self::Http2 | Self::Grpc => *version = http::Version::HTTP_2,
+            _ => {}
+        }
+    }
+
     /// Returns whether the port is always treated as HTTP, regardless of the first bytes.
     pub fn is_http(self) -> bool {
         matches!(self, Self::Http | Self::Http1 | Self::Http2 | Self::Grpc)
@@ -108,6 +117,37 @@ pub struct Host {
     pub addresses: Vec<IpAddr>,
     /// The TTL of the records.
     pub ttl_seconds: u32,
+}
+
+/// The real addresses behind a service, for DNS.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ServiceInstances {
+    /// In the order of the Service.
+    pub ports: Vec<ServicePort>,
+    /// Includes those that get no traffic.
+    pub instances: Vec<ServiceInstance>,
+    /// The TTL of the records.
+    pub ttl_seconds: u32,
+}
+
+/// A port of a service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ServicePort {
+    /// May be empty.
+    pub name: String,
+    pub port: u16,
+}
+
+/// A host or a pod behind a service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ServiceInstance {
+    /// A DNS label.
+    pub name: String,
+    pub addresses: Vec<IpAddr>,
+    /// The port that it listens on, for each of the service's on which it is healthy.
+    pub healthy_ports: std::collections::BTreeMap<u16, u16>,
 }
 
 /// The root certificates of one trust domain.

@@ -1,6 +1,6 @@
 //! The trait through which the data path reads the config and resolves destinations on demand.
 
-use super::{Listener, Snapshot, Upstreams};
+use super::{Listener, OpenConnections, Snapshot, Upstreams};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -51,6 +51,9 @@ pub trait DestinationResolver: Send + Sync + std::fmt::Debug {
 
     /// Returns the registry in which workers report the state of the explicit listeners.
     fn upstreams(&self) -> &Upstreams;
+
+    /// Returns the registry of the open opaque connections.
+    fn connections(&self) -> &OpenConnections;
 
     /// Returns the current snapshot.
     fn current(&self) -> Arc<Snapshot> {

@@ -30,6 +30,8 @@ fn a_cluster_shows_its_hash_key_and_outlier_detection() {
             max_ejection_percent: 10,
         }),
         limits: ClusterLimits::default(),
+        closes_connections: false,
+        opaque_needs_healthy: false,
     });
     assert_eq!(cluster["connectTimeout"], "1.5s");
     assert_eq!(cluster["balancing"], "ring hash");
@@ -57,6 +59,7 @@ fn a_plaintext_endpoint_has_null_mesh_fields() {
         health: EndpointHealth::Unhealthy,
         weight: 1,
         mesh: None,
+        protocol: Protocol::Detect,
     });
     assert_eq!(endpoint.get("meshPort"), Some(&json!(null)));
     assert_eq!(endpoint.get("identity"), Some(&json!(null)));

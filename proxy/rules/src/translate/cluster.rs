@@ -72,6 +72,8 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Cluster, Validat
         backend_tls,
         sidecars_originate_tls: destination.sidecars_originate_tls,
         is_http2: destination.is_http2,
+        opaque_needs_healthy: destination.opaque_needs_healthy,
+        closes_connections: destination.closes_connections,
     })
 }
 

@@ -57,8 +57,12 @@ fn endpoint(
     let health = match HealthStatus::try_from(proto.health_status) {
         Ok(HealthStatus::Healthy) => EndpointHealth::Healthy,
         Ok(HealthStatus::Unhealthy) => EndpointHealth::Unhealthy,
+        Ok(HealthStatus::Draining) => EndpointHealth::Draining,
         _ => {
-            let text = format!("{} is neither HEALTHY nor UNHEALTHY", proto.health_status);
+            let text = format!(
+                "{} is not HEALTHY, UNHEALTHY or DRAINING",
+                proto.health_status
+            );
             return invalid("health_status", text);
         }
     };
@@ -77,6 +81,7 @@ fn endpoint(
         rank: extra.remote.map_or(0, |remote| remote.rank),
         health,
         weight,
+        protocol: super::listener::protocol("protocol", extra.protocol)?,
         mesh,
     })
 }

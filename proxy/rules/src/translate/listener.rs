@@ -6,7 +6,10 @@ use super::strict::{
 };
 use super::unsupported;
 use crate::filter::Filters;
-use crate::snapshot::{Backend, Backends, Host, Listener, Protocol, SniRoute};
+use crate::snapshot::{
+    Backend, Backends, Host, Listener, Protocol, ServiceInstance, ServiceInstances, ServicePort,
+    SniRoute,
+};
 use bytes::Bytes;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -39,18 +42,56 @@ pub(super) fn host(name: &Arc<str>, body: Bytes) -> Result<Host, ValidationError
     let host: v1::Host = metadata(listener.metadata)?;
     not_empty("namespace", &host.namespace)?;
     not_empty("service", &host.service)?;
+    Ok(Host {
+        namespace: host.namespace.into(),
+        service: host.service.into(),
+        addresses: addresses(&host.addresses)?,
+        ttl_seconds: host.ttl_seconds,
+    })
+}
+
+/// Translates the listener with the real addresses of a service.
+pub(super) fn instances(name: &str, body: Bytes) -> Result<ServiceInstances, ValidationError> {
+    let listener: envoy::Listener = decode(body)?;
+    unsupported::check(&listener)?;
+    check_name("name", &listener.name, name)?;
+    check_no_chains(&listener)?;
+    let proto: v1::ServiceInstances = metadata(listener.metadata)?;
+    let mut ports = Vec::new();
+    for entry in proto.ports {
+        ports.push(ServicePort {
+            name: entry.name,
+            port: port("ports", entry.port)?,
+        });
+    }
+    let mut instances = Vec::new();
+    for (index, instance) in proto.instances.into_iter().enumerate() {
+        instances.push(service_instance(instance).within_item("instances", index)?);
+    }
+    Ok(ServiceInstances {
+        ports,
+        instances,
+        ttl_seconds: proto.ttl_seconds,
+    })
+}
+
+fn service_instance(proto: v1::ServiceInstance) -> Result<ServiceInstance, ValidationError> {
+    let pair = |(own, target)| Ok((port("healthy_ports", own)?, port("healthy_ports", target)?));
+    let healthy_ports = proto.healthy_ports.into_iter().map(pair);
+    Ok(ServiceInstance {
+        name: proto.name,
+        addresses: addresses(&proto.addresses)?,
+        healthy_ports: healthy_ports.collect::<Result<_, ValidationError>>()?,
+    })
+}
+
+fn addresses(texts: &[String]) -> Result<Vec<IpAddr>, ValidationError> {
     let address = |(index, text): (usize, &String)| -> Result<IpAddr, ValidationError> {
         text.parse()
             .map_err(|_| ValidationError::new(format!("{text:?} is not a valid IP address")))
             .within_item("addresses", index)
     };
-    let addresses: Result<_, _> = host.addresses.iter().enumerate().map(address).collect();
-    Ok(Host {
-        namespace: host.namespace.into(),
-        service: host.service.into(),
-        addresses: addresses?,
-        ttl_seconds: host.ttl_seconds,
-    })
+    texts.iter().enumerate().map(address).collect()
 }
 
 /// Checks that a metadata-only listener has no filter chains.

@@ -1,6 +1,7 @@
 //! Failover of a relayed RPC until its first response. gRPC libraries fail the application's calls
 //! if an xDS stream closes before then, so the RPC is replayed to another controller.
 
+use super::copy::RequestBody;
 use super::replay::{ReplayBody, ReplayBuffer};
 use super::upstream::{ControllerConnection, RECONNECT_BACKOFF, RelayUpstream};
 use ::http::request::Parts;
@@ -65,7 +66,7 @@ impl PendingCall {
         upstream: Arc<RelayUpstream>,
         identity: Identity,
         client: ClientHistory,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
     ) -> Self {
         let (head, body) = request.into_parts();
         Self {

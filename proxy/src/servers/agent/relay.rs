@@ -1,9 +1,12 @@
-//! Relays RPCs to a controller unmodified, in both directions, including trailers.
+//! Relays RPCs to a controller, in both directions and with their trailers, or serves the copy.
 
+use super::copy::{Offline, OfflineCall, Recording, RequestBody, SharedCopy, ads_variant};
 use super::failover::{ClientHistory, PendingCall};
 use super::response::RelayedBody;
 use super::upstream::RelayUpstream;
+use crate::xds::XdsStatus;
 use ::http::{Request, Response};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
@@ -14,7 +17,8 @@ use proxy_control::registration::RegistrationState;
 use proxy_core::telemetry::metrics::Metrics;
 use proxy_core::util::supervise::Tasks;
 use std::sync::Arc;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tonic::body::Body;
 use tonic::{Code, Status};
 use tracing::debug;
 
@@ -39,6 +43,8 @@ enum RelayOutcome {
     Relayed,
     /// No controller was reachable, or none responded.
     Unavailable,
+    /// No controller was reachable, and the agent served its copy.
+    Copy,
     /// The concurrency limit was reached.
     Refused,
 }
@@ -53,16 +59,20 @@ struct RelayLabels {
 pub(crate) struct Relay {
     upstream: Arc<RelayUpstream>,
     identity: Identity,
+    offline: Offline,
     calls: Arc<Semaphore>,
     outcomes: Family<RelayLabels, Counter>,
 }
 
 impl Relay {
     /// Creates a relay that uses one controller at a time, while the workload is registered.
+    /// `status` is that of the agent's own xDS stream.
     pub(crate) fn new(
         controllers: Controllers,
         identity: Identity,
         registration: watch::Receiver<RegistrationState>,
+        copy: SharedCopy,
+        status: watch::Receiver<XdsStatus>,
         metrics: &Metrics,
         tasks: &Tasks,
     ) -> Self {
@@ -72,6 +82,7 @@ impl Relay {
         Self {
             upstream: Arc::new(RelayUpstream::new(controllers, registration, tasks.clone())),
             identity,
+            offline: Offline { copy, status },
             calls: Arc::new(Semaphore::new(MAX_CALLS)),
             outcomes,
         }
@@ -103,13 +114,53 @@ impl Relay {
         &self,
         client: ClientHistory,
         request: Request<Incoming>,
-    ) -> Response<tonic::body::Body> {
+    ) -> Response<Body> {
         let Ok(permit) = Arc::clone(&self.calls).try_acquire_owned() else {
             self.count(RelayOutcome::Refused);
             let text =
                 format!("the limit of {MAX_CALLS} concurrent RPCs to the control plane is reached");
             return Status::resource_exhausted(text).into_http();
         };
+        let request = request.map(|body| body.map_err(std::io::Error::other).boxed_unsync());
+        let Some(variant) = ads_variant(request.uri().path()) else {
+            return self.send(client, request, permit).await;
+        };
+
+        let (head, body) = request.into_parts();
+        let OfflineCall {
+            body,
+            is_answerable,
+        } = self.offline.examine(variant, body).await;
+        // The configuration is useless without a certificate.
+        let is_answerable = is_answerable && self.identity.current().is_some();
+        if is_answerable && self.offline.is_outage().await {
+            self.count(RelayOutcome::Copy);
+            return self
+                .offline
+                .serve(variant, Request::from_parts(head, body))
+                .await;
+        }
+
+        let recording = Recording::start(&self.offline.copy, variant);
+        let request = Request::from_parts(head, recording.requests(body));
+        tokio::select! {
+            response = self.send(client, request, permit) => {
+                response.map(|body| recording.responses(body))
+            }
+            // The client's next attempt gets the copy.
+            () = self.offline.outage(), if is_answerable => {
+                self.count(RelayOutcome::Unavailable);
+                Status::unavailable("no controller is reachable").into_http()
+            }
+        }
+    }
+
+    async fn send(
+        &self,
+        client: ClientHistory,
+        request: Request<RequestBody>,
+        permit: OwnedSemaphorePermit,
+    ) -> Response<Body> {
         let (upstream, identity) = (Arc::clone(&self.upstream), self.identity.clone());
         let call = PendingCall::new(upstream, identity, client, request);
         match call.send().await {

@@ -1,9 +1,11 @@
 //! The replay buffer of a relayed RPC. It retains the request stream until the first response, so
 //! that the RPC can fail over to another controller.
 
+use super::copy::RequestBody;
 use bytes::Bytes;
-use hyper::body::{Body, Frame, Incoming};
+use hyper::body::{Body, Frame};
 use parking_lot::{Mutex, MutexGuard};
+use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -22,7 +24,7 @@ pub(super) struct ReplayBuffer(Arc<Mutex<ReplayState>>);
 
 #[derive(Debug)]
 struct ReplayState {
-    body: Incoming,
+    body: RequestBody,
     /// The data read so far. `None` once failover is disabled, the limit is exceeded or the client
     /// has ended the stream.
     buffered: Option<Vec<Bytes>>,
@@ -45,7 +47,7 @@ pub(super) struct ReplayBody {
 }
 
 impl ReplayBuffer {
-    pub(super) fn new(body: Incoming) -> Self {
+    pub(super) fn new(body: RequestBody) -> Self {
         let state = ReplayState {
             body,
             buffered: Some(Vec::new()),
@@ -95,7 +97,7 @@ impl ReplayState {
     fn poll_body(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
         let polled = Pin::new(&mut self.body).poll_frame(context);
         match &polled {
             Poll::Pending => self.waker = Some(context.waker().clone()),
@@ -119,12 +121,12 @@ impl ReplayState {
 
 impl Body for ReplayBody {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = io::Error;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
         if let Some(bytes) = self.replayed.next() {
             return Poll::Ready(Some(Ok(Frame::data(bytes))));
         }

@@ -1,5 +1,6 @@
 //! The agent's gRPC server: accepts connections on the socket and the port, and routes each RPC.
 
+use super::copy::StandIn;
 use super::failover::ClientHistory;
 use super::files::CertificateFiles;
 use super::loopback::LoopbackListener;
@@ -43,6 +44,8 @@ pub(crate) struct AgentSettings {
     pub identity: Identity,
     /// The relay for ADS and LRS.
     pub relay: Relay,
+    /// The task that keeps the relay's copy current.
+    pub stand_in: StandIn,
     /// Where to also write the certificate as files.
     pub files: Option<CertificateFiles>,
 }
@@ -66,12 +69,23 @@ pub(crate) fn start(
     }
     tasks.spawn_vital_until_stopped("agent renewals", relay.clone().follow_renewals());
     tasks.spawn(relay.clone().follow_withdrawal());
+    let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let counted = Arc::clone(&connections);
+    let is_connected = move || counted.available_permits() < MAX_CONNECTIONS;
+    tasks.spawn_vital_until_stopped("agent stand-in", settings.stand_in.run(is_connected));
     let router = AgentRouter {
         secrets: SecretDiscoveryServiceServer::new(SdsService { credentials }),
         relay,
     };
     info!(path = %socket.path().display(), "listening on the agent socket");
-    let serving = serve(socket, settings.loopback, router, listening, tasks.clone());
+    let serving = serve(
+        socket,
+        settings.loopback,
+        router,
+        connections,
+        listening,
+        tasks.clone(),
+    );
     tasks.spawn_vital_until_stopped("agent socket", serving);
 }
 
@@ -79,10 +93,10 @@ async fn serve(
     socket: LocalSocket,
     loopback: Option<LoopbackListener>,
     router: AgentRouter,
+    connections: Arc<Semaphore>,
     listening: ReadinessGuard,
     tasks: Tasks,
 ) {
-    let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     drop(listening);
     loop {
         tokio::select! {

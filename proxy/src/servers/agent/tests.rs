@@ -4,15 +4,16 @@
 mod relay;
 mod secrets;
 
-use super::{AgentSettings, Relay, start};
+use super::{AgentSettings, Relay, SharedCopy, StandIn, start};
 use crate::servers::local_socket::LocalSocket;
+use crate::xds::{WorkloadInfo, XdsStatus};
 use ::http::Uri;
 use hyper_util::rt::TokioIo;
 use proxy_control::controllers::Controllers;
 use proxy_control::identity::{Credentials, Identity};
 use proxy_control::registration::RegistrationState;
 use proxy_control::testing::TestCa;
-use proxy_core::config::HostPort;
+use proxy_core::config::{AgentKind, HostPort};
 use proxy_core::telemetry::metrics::Metrics;
 use proxy_core::util::supervise::{Readiness, Tasks, tasks};
 use proxy_rules::testing::spiffe;
@@ -48,13 +49,35 @@ impl TestAgent {
         let (tasks, _) = tasks();
         let (readiness, metrics) = (Readiness::default(), Metrics::new());
         let controllers = Controllers::new(controllers);
+        let copy = SharedCopy::start(directory.path(), String::new(), &tasks);
+        let stand_in = StandIn {
+            copy: copy.clone(),
+            kind: AgentKind::Envoy,
+            workload: WorkloadInfo {
+                namespace: "shop".to_owned(),
+                name: "web".to_owned(),
+                locality: String::new(),
+            },
+            listeners: Vec::new(),
+            // These tests count the streams that reach a controller.
+            controllers: Controllers::new(Vec::new()),
+            identity: identity.clone(),
+            registration: registration_rx.clone(),
+        };
+        let connected = XdsStatus {
+            controller: Some("c1".to_owned()),
+            ..XdsStatus::default()
+        };
         let settings = AgentSettings {
+            stand_in,
             socket: LocalSocket::bind(&path).unwrap(),
             loopback: None,
             relay: Relay::new(
                 controllers,
                 identity.clone(),
                 registration_rx,
+                copy,
+                watch::channel(connected).1,
                 &metrics,
                 &tasks,
             ),

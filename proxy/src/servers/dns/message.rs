@@ -10,7 +10,10 @@ use std::net::IpAddr;
 use xds_api::peering::IMPORT_SUFFIX;
 
 /// The mesh's DNS zone.
-const ZONE: &str = "mesh";
+pub(super) const ZONE: &str = "mesh";
+/// The label between an instance's name and its service's. Without it, `api.shop` under the search
+/// domain `shop.mesh` would look like an instance.
+pub(super) const INSTANCE_LABEL: &str = "instance";
 /// The zone of the Multi-Cluster Services API, after `<service>.<namespace>`.
 const CLUSTERSET_ZONE: &str = ".svc.clusterset.local.";
 /// The negative caching TTL, in seconds. Short, so that a new service resolves quickly.
@@ -37,6 +40,8 @@ pub(crate) enum QueryTarget {
     Service(String),
     /// A name that the mesh has if it imports the service, as `<service>.clusterset.<namespace>`.
     Import(String),
+    /// A name that the instances of a service answer. It has `<service>.<namespace>`.
+    Instances(String, InstanceQuery),
     /// The zone apex or a namespace: the name exists but has no records.
     EmptyNode,
     /// A name in the mesh zone that cannot be a service.
@@ -47,12 +52,30 @@ pub(crate) enum QueryTarget {
     Upstream,
 }
 
+/// A query about the instances of a service.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum InstanceQuery {
+    /// The addresses of the healthy ones.
+    Healthy,
+    /// `<instance>.instance.<service>.<namespace>.mesh`.
+    Named(String),
+    /// `_<port>._tcp.<service>.<namespace>.mesh`, or SRV for the service's first port.
+    Port(Option<String>),
+}
+
 /// The result of looking up a name in the mesh zone.
 #[derive(Debug)]
 pub(super) enum DnsLookup<'a> {
     Host(&'a Host),
     /// The service that has the address in a reverse lookup.
     Pointer(&'a Host),
+    /// Without answers, this is NODATA.
+    Records {
+        answers: Vec<Record>,
+        additionals: Vec<Record>,
+    },
+    /// The client or the zone is not served.
+    Refused,
     NoData,
     NxDomain,
     Unavailable,
@@ -132,15 +155,32 @@ impl DnsQuery {
                 .import()
                 .map_or(QueryTarget::Upstream, QueryTarget::Import);
         }
-        let labels: Vec<_> = self.name.iter().collect();
         let text = |label: &[u8]| String::from_utf8_lossy(label).to_ascii_lowercase();
-        match labels.as_slice() {
-            [service, namespace, _] => {
-                QueryTarget::Service(format!("{}.{}", text(service), text(namespace)))
+        let labels: Vec<String> = self.name.iter().map(text).collect();
+        let [below @ .., service, namespace, _] = labels.as_slice() else {
+            return QueryTarget::EmptyNode;
+        };
+        let service = format!("{service}.{namespace}");
+        let below: Vec<&str> = below.iter().map(String::as_str).collect();
+        let query = match below[..] {
+            [] if self.kind == RecordType::SRV => InstanceQuery::Port(None),
+            [] => return QueryTarget::Service(service),
+            [INSTANCE_LABEL | "_tcp"] => return QueryTarget::EmptyNode,
+            [name, INSTANCE_LABEL] => InstanceQuery::Named(name.to_owned()),
+            [port, "_tcp"] if let Some(port) = port.strip_prefix('_') => {
+                InstanceQuery::Port(Some(port.to_owned()))
             }
-            [_] | [_, _] => QueryTarget::EmptyNode,
-            _ => QueryTarget::Nonexistent,
-        }
+            _ => return QueryTarget::Nonexistent,
+        };
+        QueryTarget::Instances(service, query)
+    }
+
+    pub(super) fn name(&self) -> &Name {
+        &self.name
+    }
+
+    pub(super) fn kind(&self) -> RecordType {
+        self.kind
     }
 
     /// Parses a query for the addresses of `<service>.<namespace>.svc.clusterset.local`.
@@ -159,6 +199,18 @@ impl DnsQuery {
         match lookup {
             DnsLookup::Host(host) => self.add_addresses(&mut message, host),
             DnsLookup::Pointer(host) => message.answers.push(self.ptr_record(host)?),
+            DnsLookup::Records { answers, .. } if answers.is_empty() => add_soa(&mut message),
+            DnsLookup::Records {
+                answers,
+                additionals,
+            } => {
+                message.answers = answers;
+                message.additionals = additionals;
+            }
+            DnsLookup::Refused => {
+                message.metadata.authoritative = false;
+                message.metadata.response_code = ResponseCode::Refused;
+            }
             DnsLookup::NoData => add_soa(&mut message),
             DnsLookup::NxDomain => {
                 message.metadata.response_code = ResponseCode::NXDomain;
@@ -169,11 +221,22 @@ impl DnsQuery {
                 message.metadata.response_code = ResponseCode::ServFail;
             }
         }
-        let bytes = message.to_vec().ok()?;
-        if udp && bytes.len() > self.udp_limit() {
-            return message.truncate().to_vec().ok();
+        loop {
+            let bytes = message.to_vec().ok()?;
+            if !udp || bytes.len() <= self.udp_limit() {
+                return Some(bytes);
+            }
+            if !message.additionals.is_empty() {
+                // Omitting these is no truncation (RFC 2181 §9).
+                message.additionals.clear();
+            } else if message.answers.is_empty() {
+                return message.truncate().to_vec().ok();
+            } else {
+                // A client that cannot retry over TCP uses the answers that fit.
+                message.metadata.truncation = true;
+                message.answers.truncate(message.answers.len() / 2);
+            }
         }
-        Some(bytes)
     }
 
     fn response(&self) -> Message {
@@ -189,10 +252,8 @@ impl DnsQuery {
 
     fn add_addresses(&self, message: &mut Message, host: &Host) {
         for address in &host.addresses {
-            let data = match (address, self.kind) {
-                (IpAddr::V4(v4), RecordType::A | RecordType::ANY) => RData::A(A(*v4)),
-                (IpAddr::V6(v6), RecordType::AAAA | RecordType::ANY) => RData::AAAA(AAAA(*v6)),
-                _ => continue,
+            let Some(data) = address_data(*address, self.kind) else {
+                continue;
             };
             let record = Record::from_rdata(self.name.clone(), host.ttl_seconds, data);
             message.answers.push(record);
@@ -215,6 +276,15 @@ impl DnsQuery {
     fn udp_limit(&self) -> usize {
         let advertised = self.message.edns.as_ref().map(Edns::max_payload);
         advertised.map_or(0, usize::from).max(DEFAULT_UDP_SIZE)
+    }
+}
+
+/// Returns the record data of an address, if a query of this type asks for it.
+pub(super) fn address_data(address: IpAddr, kind: RecordType) -> Option<RData> {
+    match (address, kind) {
+        (IpAddr::V4(v4), RecordType::A | RecordType::ANY) => Some(RData::A(A(v4))),
+        (IpAddr::V6(v6), RecordType::AAAA | RecordType::ANY) => Some(RData::AAAA(AAAA(v6))),
+        _ => None,
     }
 }
 

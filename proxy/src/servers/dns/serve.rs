@@ -1,12 +1,13 @@
 //! The DNS server: UDP and TCP listeners, concurrency limits, mesh lookups and forwarding.
 
-use super::message::{DnsLookup, DnsQuery, QueryTarget, parse_query};
+use super::instances::{self, Addressing};
+use super::message::{DnsLookup, DnsQuery, InstanceQuery, QueryTarget, parse_query};
 use super::{DnsMetrics, QueryOutcome};
 use crate::xds::{XdsHandle, XdsLookup};
 use futures_util::StreamExt;
 use futures_util::stream::{self, FuturesUnordered};
 use ipnet::IpNet;
-use proxy_core::config::BindAddress;
+use proxy_core::config::{BindAddress, DnsServerConfig};
 use proxy_core::util::dns_client::{DnsUpstreams, QuerySlots};
 use proxy_core::util::drain::{Drain, DrainGuard};
 use proxy_core::util::handover::{Handover, PortScope};
@@ -48,7 +49,7 @@ const MAX_PACKET_LEN: usize = 8_192;
 /// A failure to listen on a DNS address.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "cannot listen on {address} for DNS ({transport}); check whether another process uses the address, or set listen.dns to a free one, or to [] to disable DNS"
+    "cannot listen on {address} for DNS ({transport}); check that this host has the address and that no other process uses it, or set listen.dns or dnsServer.listen to a free one; listen.dns: [] disables DNS"
 )]
 pub(crate) struct DnsBindError {
     address: SocketAddr,
@@ -63,6 +64,7 @@ pub(crate) struct DnsBindError {
 /// so an application that tried it first would hang.
 pub(crate) fn start(
     binds: &[BindAddress],
+    outside: Option<&DnsServerConfig>,
     handover: &Handover,
     clients: Vec<XdsHandle>,
     resolvers: DnsUpstreams,
@@ -76,6 +78,7 @@ pub(crate) fn start(
         ..
     } = &process;
     let server = DnsServer {
+        audience: Audience::Host,
         clients: clients.into(),
         resolvers,
         virtual_ranges: virtual_ranges.into(),
@@ -86,23 +89,22 @@ pub(crate) fn start(
         drain: drain.clone(),
         tasks: tasks.clone(),
     };
-    for bind in binds {
-        match bind_sockets(bind.address, handover) {
-            Ok((udp, listeners)) => {
-                info!(address = %bind.address, "listening for DNS queries");
-                handover.spawn_while_active(tasks, "dns over udp", server.clone().serve_udp(udp));
-                for tcp in listeners {
-                    let serving = server.clone().serve_tcp(tcp);
-                    handover.spawn_while_active(tasks, "dns over tcp", serving);
-                }
-            }
-            Err(error) if !bind.required => {
-                warn!(address = %bind.address, error = %error.source, "cannot listen on an optional DNS address; skipping it");
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(())
+    server.listen(binds, handover)?;
+    let Some(outside) = outside else {
+        return Ok(());
+    };
+    // Limits of its own keep other hosts from starving this one.
+    let server = DnsServer {
+        audience: Audience::Networks(outside.networks.as_slice().into()),
+        queries: Arc::new(Semaphore::new(MAX_QUERIES)),
+        connections: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
+        ..server
+    };
+    let binds = outside.listen.iter().map(|address| BindAddress {
+        address: *address,
+        required: true,
+    });
+    server.listen(&Vec::from_iter(binds), handover)
 }
 
 fn bind_sockets(
@@ -121,8 +123,29 @@ fn bind_sockets(
     Ok((udp, tcp.map_err(bind_error("TCP"))?))
 }
 
+/// The clients of a listener.
+#[derive(Clone)]
+enum Audience {
+    /// This host's applications, which are meshed.
+    Host,
+    /// Software outside the mesh. It gets real addresses, and nothing is forwarded for it.
+    Networks(Arc<[IpNet]>),
+}
+
+impl Audience {
+    fn includes(&self, client: SocketAddr) -> bool {
+        match self {
+            Self::Host => true,
+            Self::Networks(networks) => networks
+                .iter()
+                .any(|it| it.contains(&client.ip().to_canonical())),
+        }
+    }
+}
+
 #[derive(Clone)]
 struct DnsServer {
+    audience: Audience,
     clients: Arc<[XdsHandle]>,
     resolvers: DnsUpstreams,
     virtual_ranges: Arc<[IpNet]>,
@@ -135,6 +158,27 @@ struct DnsServer {
 }
 
 impl DnsServer {
+    fn listen(&self, binds: &[BindAddress], handover: &Handover) -> Result<(), DnsBindError> {
+        let tasks = &self.tasks;
+        for bind in binds {
+            match bind_sockets(bind.address, handover) {
+                Ok((udp, listeners)) => {
+                    info!(address = %bind.address, "listening for DNS queries");
+                    handover.spawn_while_active(tasks, "dns over udp", self.clone().serve_udp(udp));
+                    for tcp in listeners {
+                        let serving = self.clone().serve_tcp(tcp);
+                        handover.spawn_while_active(tasks, "dns over tcp", serving);
+                    }
+                }
+                Err(error) if !bind.required => {
+                    warn!(address = %bind.address, error = %error.source, "cannot listen on an optional DNS address; skipping it");
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
     async fn serve_udp(self, socket: UdpSocket) {
         let socket = Arc::new(socket);
         let mut buffer = vec![0; MAX_PACKET_LEN];
@@ -144,6 +188,14 @@ impl DnsServer {
             let Ok((length, client)) = received else {
                 continue;
             };
+            if !self.audience.includes(client) {
+                self.counters.count(QueryOutcome::Refused);
+                let query = parse_query(&buffer[..length]).ok();
+                let refusal = query.and_then(|it| it.encode_response(DnsLookup::Refused, true));
+                // The refusal is no longer than the query, and may be lost.
+                refusal.and_then(|refusal| socket.try_send_to(&refusal, client).ok());
+                continue;
+            }
             let Ok(permit) = Arc::clone(&self.queries).try_acquire_owned() else {
                 self.counters.count(QueryOutcome::Dropped);
                 continue;
@@ -163,7 +215,11 @@ impl DnsServer {
 
     async fn serve_tcp(self, listener: TcpListener) {
         loop {
-            let (stream, _) = net::accept(&listener).await;
+            let (stream, client) = net::accept(&listener).await;
+            if !self.audience.includes(client) {
+                self.counters.count(QueryOutcome::Refused);
+                continue;
+            }
             let Ok(permit) = Arc::clone(&self.connections).try_acquire_owned() else {
                 self.counters.count(QueryOutcome::Dropped);
                 continue;
@@ -212,7 +268,20 @@ impl DnsServer {
                 return response;
             }
         };
+        let is_outside = matches!(self.audience, Audience::Networks(_));
         let (outcome, response) = match query.target() {
+            QueryTarget::Service(name) if is_outside => {
+                self.resolve_instances(&query, &name, &InstanceQuery::Healthy, udp)
+                    .await
+            }
+            QueryTarget::Import(_) | QueryTarget::Reverse(_) | QueryTarget::Upstream
+                if is_outside =>
+            {
+                answer(&query, DnsLookup::Refused, udp)
+            }
+            QueryTarget::Instances(name, wanted) => {
+                self.resolve_instances(&query, &name, &wanted, udp).await
+            }
             QueryTarget::Service(name) => self.resolve_service(&query, &name, udp).await,
             // Another implementation of that API may know the name.
             QueryTarget::Import(name) => match self.lookup_host(&name).await {
@@ -251,6 +320,35 @@ impl DnsServer {
             }
             XdsLookup::Missing => answer(query, DnsLookup::NxDomain, udp),
             XdsLookup::Unavailable => answer(query, DnsLookup::Unavailable, udp),
+        }
+    }
+
+    async fn resolve_instances(
+        &self,
+        query: &DnsQuery,
+        name: &str,
+        wanted: &InstanceQuery,
+        udp: bool,
+    ) -> Answer {
+        // All workloads see the same instances, so one subscription is enough.
+        let connected = self.clients.iter().find(|xds| !xds.is_disconnected());
+        let Some(xds) = connected.or(self.clients.first()) else {
+            return answer(query, DnsLookup::Unavailable, udp);
+        };
+        let addressing = match self.audience {
+            Audience::Host => Addressing::Virtual,
+            Audience::Networks(_) => Addressing::Real,
+        };
+        let lookup = match xds.instances(name, Instant::now() + RESOLVE_TIMEOUT).await {
+            XdsLookup::Found(found) => instances::answer(query, name, wanted, &found, addressing),
+            XdsLookup::Missing => DnsLookup::NxDomain,
+            XdsLookup::Unavailable => DnsLookup::Unavailable,
+        };
+        // The name may have been created since, and resolvers would cache its absence.
+        let is_outage = xds.status().borrow().controller.is_none();
+        match lookup {
+            DnsLookup::NxDomain if is_outage => answer(query, DnsLookup::Unavailable, udp),
+            lookup => answer(query, lookup, udp),
         }
     }
 
@@ -305,7 +403,11 @@ type Answer = (QueryOutcome, Option<Vec<u8>>);
 
 fn answer(query: &DnsQuery, lookup: DnsLookup<'_>, udp: bool) -> Answer {
     let outcome = match lookup {
-        DnsLookup::Host(_) | DnsLookup::Pointer(_) | DnsLookup::NoData => QueryOutcome::Answered,
+        DnsLookup::Host(_)
+        | DnsLookup::Pointer(_)
+        | DnsLookup::Records { .. }
+        | DnsLookup::NoData => QueryOutcome::Answered,
+        DnsLookup::Refused => QueryOutcome::Refused,
         DnsLookup::NxDomain => QueryOutcome::Missing,
         DnsLookup::Unavailable => QueryOutcome::Unavailable,
     };
@@ -389,6 +491,7 @@ mod tests {
             let (upstream, resolver) = socket().await;
             let (listener, address) = socket().await;
             let server = DnsServer {
+                audience: Audience::Host,
                 clients: Arc::new([]),
                 resolvers: DnsUpstreams::from_addresses(vec![resolver]),
                 virtual_ranges: Arc::new([]),

@@ -7,7 +7,7 @@ use crate::xds::tests::{Fixture, host};
 use crate::xds::{XdsHandle, XdsLookup};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::opt::{EdnsCode, EdnsOption};
-use hickory_proto::rr::{DNSClass, Name, RecordType};
+use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use ipnet::IpNet;
 use proxy_core::config::BindAddress;
 use proxy_core::telemetry::metrics::Metrics;
@@ -113,11 +113,26 @@ fn oversized_udp_response_is_truncated() {
             .unwrap();
         Message::from_vec(&response).unwrap()
     };
-    assert!(response(&request, true).metadata.truncation);
+    let truncated = response(&request, true);
+    assert!(truncated.metadata.truncation && !truncated.answers.is_empty());
     assert_eq!(response(&request, false).answers.len(), 60);
     request.edns = Some(Edns::new().set_max_payload(1_232).clone());
     let full = response(&request, true);
     assert_eq!((full.answers.len(), full.edns.is_some()), (60, true));
+}
+
+#[test]
+fn additional_records_are_omitted_before_an_answer_is_truncated() {
+    let request = query("api.shop.mesh.", RecordType::A);
+    let data = RData::A(std::net::Ipv4Addr::LOCALHOST.into());
+    let record = Record::from_rdata(request.queries[0].name.clone(), 7, data);
+    let lookup = DnsLookup::Records {
+        answers: vec![record.clone()],
+        additionals: vec![record; 60],
+    };
+    let parsed = parse_query(&request.to_vec().unwrap()).unwrap();
+    let response = Message::from_vec(&parsed.encode_response(lookup, true).unwrap()).unwrap();
+    assert_eq!(summary(&response), "NoError [7 A 127.0.0.1]");
 }
 
 #[test]
@@ -293,7 +308,10 @@ async fn serve_redirected(
         drain: Default::default(),
     };
     let handover = Handover::default();
-    start(&binds, &handover, clients, resolvers, &ranges, process).unwrap();
+    start(
+        &binds, None, &handover, clients, resolvers, &ranges, process,
+    )
+    .unwrap();
     address
 }
 

@@ -246,7 +246,7 @@ async fn get_shows_registered_workloads_and_default_settings() {
     expect(cluster, "get workloads -n shop -o name", &both).await;
     expect(cluster, "get workloads -A -l app=api -o name", &both[..1]).await;
     expect(cluster, "get workloads -o name", &[]).await;
-    let row = "Workload shop api 127.0.0.1 yes spiffe://mesh.test/ns/shop/sa/api api";
+    let row = "Workload shop api 127.0.0.1 yes spiffe://mesh.test/ns/shop/sa/api api healthy";
     expect(cluster, "get workload api -n shop --no-headers", &[row]).await;
     expect(cluster, "delete workloads -n shop -l app=api", &[]).await;
     let stored = "get all -A -o jsonpath={.items[*].kind}";

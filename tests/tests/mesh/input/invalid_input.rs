@@ -124,6 +124,7 @@ async fn invalid_join_tokens_are_rejected() -> anyhow::Result<()> {
         lifetime_seconds: 1,
         client: new_writer_id(),
         sequence: 1,
+        terms: None,
     };
     let response = cluster
         .any_admin()

@@ -67,6 +67,10 @@ async fn a_host_keeps_its_policies_or_closes_across_restarts() -> anyhow::Result
     .await?;
     mesh.cluster.start(0)?;
     mesh.cluster.ready().await?;
+    // The certificate does not grant the new label.
+    let mut workload: Value = serde_json::from_str(&workload)?;
+    workload["metadata"]["labels"] = json!({"tier": "admin"});
+    mesh.cluster.apply(&workload.to_string()).await?;
     server(&mut mesh)?.ready().await?;
     await_status(listen, ["GET /", ""], 403).await?;
     ensure!(mesh.application("one").requests() == served);

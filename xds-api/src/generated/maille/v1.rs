@@ -1585,6 +1585,66 @@ impl ::prost::Name for Host {
         "type.googleapis.com/maille.v1.Host".into()
     }
 }
+/// In a Listener named `instances/<service>.<namespace>`: the real addresses behind a service.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ServiceInstances {
+    #[prost(message, repeated, tag = "1")]
+    pub ports: ::prost::alloc::vec::Vec<InstancesPort>,
+    /// Includes those that get no traffic.
+    #[prost(message, repeated, tag = "2")]
+    pub instances: ::prost::alloc::vec::Vec<ServiceInstance>,
+    #[prost(uint32, tag = "3")]
+    pub ttl_seconds: u32,
+}
+impl ::prost::Name for ServiceInstances {
+    const NAME: &'static str = "ServiceInstances";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ServiceInstances".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ServiceInstances".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InstancesPort {
+    /// May be empty.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub port: u32,
+}
+impl ::prost::Name for InstancesPort {
+    const NAME: &'static str = "InstancesPort";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.InstancesPort".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.InstancesPort".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ServiceInstance {
+    /// A DNS label.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For each of the service's ports on which the instance is healthy: the port that it listens on.
+    #[prost(btree_map = "uint32, uint32", tag = "3")]
+    pub healthy_ports: ::prost::alloc::collections::BTreeMap<u32, u32>,
+}
+impl ::prost::Name for ServiceInstance {
+    const NAME: &'static str = "ServiceInstance";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ServiceInstance".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ServiceInstance".into()
+    }
+}
 /// In a Listener named `in/<namespace>/<workload>`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Inbound {
@@ -2118,6 +2178,13 @@ pub struct Destination {
     /// Whether sidecars use `gateway_tls` too, for HTTP requests to endpoints outside the mesh.
     #[prost(bool, tag = "12")]
     pub sidecars_originate_tls: bool,
+    /// Whether an opaque connection fails if no endpoint is healthy, instead of using any.
+    #[prost(bool, tag = "13")]
+    pub opaque_needs_healthy: bool,
+    /// Whether to close the opaque connections of an endpoint that is removed or unhealthy. One whose
+    /// status is DRAINING keeps them, and gets no new traffic.
+    #[prost(bool, tag = "14")]
+    pub closes_connections: bool,
 }
 impl ::prost::Name for Destination {
     const NAME: &'static str = "Destination";
@@ -2223,6 +2290,9 @@ pub struct EndpointExtra {
     /// because its connections are not redirected.
     #[prost(bool, tag = "9")]
     pub dials_application_port: bool,
+    /// The declared protocol of an endpoint without a sidecar.
+    #[prost(enumeration = "Protocol", tag = "10")]
+    pub protocol: i32,
 }
 impl ::prost::Name for EndpointExtra {
     const NAME: &'static str = "EndpointExtra";
@@ -3508,6 +3578,12 @@ pub struct WorkloadSummary {
     /// The names of the Services that select it.
     #[prost(string, repeated, tag = "5")]
     pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The reason, while the host is in maintenance.
+    #[prost(string, optional, tag = "6")]
+    pub maintenance: ::core::option::Option<::prost::alloc::string::String>,
+    /// Whether the host's lease has expired.
+    #[prost(bool, tag = "7")]
+    pub is_silent: bool,
 }
 impl ::prost::Name for WorkloadSummary {
     const NAME: &'static str = "WorkloadSummary";
@@ -5312,6 +5388,8 @@ pub mod refused_proxy {
         Ahead = 3,
         /// Its feature level is below the oldest that the controllers serve.
         Outdated = 4,
+        /// It may not register its name or its labels. `detail` has the reason and the remedy.
+        Unregistered = 5,
     }
     impl Reason {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -5325,6 +5403,7 @@ pub mod refused_proxy {
                 Self::OtherMesh => "OTHER_MESH",
                 Self::Ahead => "AHEAD",
                 Self::Outdated => "OUTDATED",
+                Self::Unregistered => "UNREGISTERED",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -5335,6 +5414,7 @@ pub mod refused_proxy {
                 "OTHER_MESH" => Some(Self::OtherMesh),
                 "AHEAD" => Some(Self::Ahead),
                 "OUTDATED" => Some(Self::Outdated),
+                "UNREGISTERED" => Some(Self::Unregistered),
                 _ => None,
             }
         }
@@ -5744,7 +5824,7 @@ impl ::prost::Name for TransferLeadershipResponse {
         "type.googleapis.com/maille.v1.TransferLeadershipResponse".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateTokenRequest {
     #[prost(enumeration = "create_token_request::Purpose", tag = "1")]
     pub purpose: i32,
@@ -5753,13 +5833,16 @@ pub struct CreateTokenRequest {
     pub namespace: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub service_account: ::prost::alloc::string::String,
-    /// Defaults to one hour.
+    /// Defaults to one hour, or to 30 days for a reusable token.
     #[prost(uint32, tag = "4")]
     pub lifetime_seconds: u32,
     #[prost(string, tag = "5")]
     pub client: ::prost::alloc::string::String,
     #[prost(uint64, tag = "6")]
     pub sequence: u64,
+    /// Only for a workload token. Needs feature level 6.
+    #[prost(message, optional, tag = "7")]
+    pub terms: ::core::option::Option<JoinTerms>,
 }
 /// Nested message and enum types in `CreateTokenRequest`.
 pub mod create_token_request {
@@ -5777,7 +5860,7 @@ pub mod create_token_request {
     #[repr(i32)]
     pub enum Purpose {
         Unspecified = 0,
-        /// A single-use token for a workload's first certificate.
+        /// A token for a workload's first certificate.
         Workload = 1,
         /// A single-use token for a controller that joins the cluster.
         Controller = 2,
@@ -5815,7 +5898,63 @@ impl ::prost::Name for CreateTokenRequest {
         "type.googleapis.com/maille.v1.CreateTokenRequest".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+/// The conditions under which a token admits hosts. The controllers store this message.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct JoinTerms {
+    /// The number of hosts that a reusable token admits. 0 for a single-use token.
+    #[prost(uint32, tag = "1")]
+    pub max_hosts: u32,
+    /// The labels of every host. If there are none, the host's first registration fixes them.
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The CIDRs from which a host may join. Empty: any.
+    #[prost(string, repeated, tag = "3")]
+    pub networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If set, a host also needs a JWT.
+    #[prost(message, optional, tag = "4")]
+    pub jwt: ::core::option::Option<JoinJwtRule>,
+}
+impl ::prost::Name for JoinTerms {
+    const NAME: &'static str = "JoinTerms";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.JoinTerms".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.JoinTerms".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct JoinJwtRule {
+    /// The exact `iss`.
+    #[prost(string, tag = "1")]
+    pub issuer: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub audience: ::prost::alloc::string::String,
+    /// The claims that name the group, with values as in an AuthorizationPolicy. All must match.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub claims: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The URL of the issuer's JWK Set. Empty: by OpenID Connect discovery.
+    #[prost(string, tag = "4")]
+    pub jwks_url: ::prost::alloc::string::String,
+}
+impl ::prost::Name for JoinJwtRule {
+    const NAME: &'static str = "JoinJwtRule";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.JoinJwtRule".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.JoinJwtRule".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateTokenResponse {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
@@ -5829,6 +5968,9 @@ pub struct CreateTokenResponse {
     pub spiffe_id: ::prost::alloc::string::String,
     #[prost(uint64, tag = "5")]
     pub index: u64,
+    /// As stored. A controller that does not know the request's terms returns none.
+    #[prost(message, optional, tag = "6")]
+    pub terms: ::core::option::Option<JoinTerms>,
 }
 impl ::prost::Name for CreateTokenResponse {
     const NAME: &'static str = "CreateTokenResponse";
@@ -5867,7 +6009,7 @@ impl ::prost::Name for ListTokensResponse {
         "type.googleapis.com/maille.v1.ListTokensResponse".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Token {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
@@ -5885,6 +6027,11 @@ pub struct Token {
     /// Whether this is an invitation to a peering. Its `purpose` is then unspecified.
     #[prost(bool, tag = "20")]
     pub is_invitation: bool,
+    #[prost(message, optional, tag = "21")]
+    pub terms: ::core::option::Option<JoinTerms>,
+    /// The number of hosts that a reusable token has admitted.
+    #[prost(uint32, tag = "22")]
+    pub joined: u32,
 }
 impl ::prost::Name for Token {
     const NAME: &'static str = "Token";
@@ -5916,10 +6063,14 @@ impl ::prost::Name for RevokeTokenRequest {
         "type.googleapis.com/maille.v1.RevokeTokenRequest".into()
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RevokeTokenResponse {
     #[prost(uint64, tag = "1")]
     pub index: u64,
+    /// The `<namespace>/<name>` of the hosts that have joined with the token, and can still renew their
+    /// certificates.
+    #[prost(string, repeated, tag = "2")]
+    pub hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for RevokeTokenResponse {
     const NAME: &'static str = "RevokeTokenResponse";
@@ -5929,6 +6080,43 @@ impl ::prost::Name for RevokeTokenResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.RevokeTokenResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetMaintenanceRequest {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Absent to end the maintenance.
+    #[prost(string, optional, tag = "3")]
+    pub reason: ::core::option::Option<::prost::alloc::string::String>,
+}
+impl ::prost::Name for SetMaintenanceRequest {
+    const NAME: &'static str = "SetMaintenanceRequest";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.SetMaintenanceRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.SetMaintenanceRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetMaintenanceResponse {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for SetMaintenanceResponse {
+    const NAME: &'static str = "SetMaintenanceResponse";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.SetMaintenanceResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.SetMaintenanceResponse".into()
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6694,6 +6882,12 @@ pub struct Proxy {
     /// Absent if the proxy has nothing to report.
     #[prost(message, optional, tag = "31")]
     pub host: ::core::option::Option<HostReport>,
+    /// Whether the proxy is that of a host whose lease has expired. It has no stream.
+    #[prost(bool, tag = "32")]
+    pub is_silent: bool,
+    /// Whether an agent has opened the stream, to keep its copy of the configuration current.
+    #[prost(bool, tag = "33")]
+    pub is_stand_in: bool,
 }
 impl ::prost::Name for Proxy {
     const NAME: &'static str = "Proxy";
@@ -6930,6 +7124,9 @@ pub struct AwaitLiveResponse {
     /// registered.
     #[prost(string, repeated, tag = "6")]
     pub silent_controllers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The hosts that were not waited for, because their lease has expired.
+    #[prost(uint32, tag = "7")]
+    pub silent_hosts: u32,
 }
 impl ::prost::Name for AwaitLiveResponse {
     const NAME: &'static str = "AwaitLiveResponse";
@@ -7962,6 +8159,31 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("maille.v1.Admin", "RevokeToken"));
             self.inner.unary(req, path, codec).await
         }
+        /// Takes a host out of its Services, or puts it back. Idempotent.
+        pub async fn set_maintenance(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetMaintenanceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetMaintenanceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::CompactCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/maille.v1.Admin/SetMaintenance",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maille.v1.Admin", "SetMaintenance"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn authority(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthorityRequest>,
@@ -8689,6 +8911,14 @@ pub mod admin_server {
             request: tonic::Request<super::RevokeTokenRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RevokeTokenResponse>,
+            tonic::Status,
+        >;
+        /// Takes a host out of its Services, or puts it back. Idempotent.
+        async fn set_maintenance(
+            &self,
+            request: tonic::Request<super::SetMaintenanceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetMaintenanceResponse>,
             tonic::Status,
         >;
         async fn authority(
@@ -9939,6 +10169,51 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RevokeTokenSvc(inner);
+                        let codec = crate::codec::CompactCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/maille.v1.Admin/SetMaintenance" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetMaintenanceSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::SetMaintenanceRequest>
+                    for SetMaintenanceSvc<T> {
+                        type Response = super::SetMaintenanceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetMaintenanceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::set_maintenance(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetMaintenanceSvc(inner);
                         let codec = crate::codec::CompactCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -12049,6 +12324,12 @@ pub struct BundleResponse {
     /// DER.
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub roots: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// DER: the roots that routine rotations have retired, for a token that predates them.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub retired_roots: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// DER: each later root, as its predecessor has signed it. Oldest first.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub cross_signed: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 impl ::prost::Name for BundleResponse {
     const NAME: &'static str = "BundleResponse";
@@ -12084,6 +12365,9 @@ pub struct CertifyRequest {
     /// controller serves is refused.
     #[prost(uint32, tag = "6")]
     pub level: u32,
+    /// The host's JWT, for a join token that requires one.
+    #[prost(string, tag = "7")]
+    pub join_jwt: ::prost::alloc::string::String,
 }
 impl ::prost::Name for CertifyRequest {
     const NAME: &'static str = "CertifyRequest";
@@ -16331,6 +16615,9 @@ pub struct InstancePort {
     /// The application's `<ip>:<port>`, for an Envoy sidecar. Defaults to `port` on 127.0.0.1.
     #[prost(string, tag = "5")]
     pub application: ::prost::alloc::string::String,
+    /// Why the health check last failed, or empty. Controllers store its first 200 bytes.
+    #[prost(string, tag = "6")]
+    pub last_failure: ::prost::alloc::string::String,
 }
 impl ::prost::Name for InstancePort {
     const NAME: &'static str = "InstancePort";
@@ -16510,7 +16797,7 @@ pub mod registration_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// All RPCs use mTLS. The client certificate determines the endpoint's identity, namespace and
-    /// service account.
+    /// service account, and from feature level 6 its name and labels.
     #[derive(Debug, Clone)]
     pub struct RegistrationClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -16591,7 +16878,8 @@ pub mod registration_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Writes the workload's instance, and starts or renews its lease. Idempotent.
+        /// Writes the workload's instance, and starts or renews its lease. Idempotent. PERMISSION_DENIED
+        /// and FAILED_PRECONDITION need an operator.
         pub async fn register(
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterRequest>,
@@ -16679,7 +16967,8 @@ pub mod registration_server {
     /// Generated trait containing gRPC methods that should be implemented for use with RegistrationServer.
     #[async_trait]
     pub trait Registration: std::marker::Send + std::marker::Sync + 'static {
-        /// Writes the workload's instance, and starts or renews its lease. Idempotent.
+        /// Writes the workload's instance, and starts or renews its lease. Idempotent. PERMISSION_DENIED
+        /// and FAILED_PRECONDITION need an operator.
         async fn register(
             &self,
             request: tonic::Request<super::RegisterRequest>,
@@ -16702,7 +16991,7 @@ pub mod registration_server {
         >;
     }
     /// All RPCs use mTLS. The client certificate determines the endpoint's identity, namespace and
-    /// service account.
+    /// service account, and from feature level 6 its name and labels.
     #[derive(Debug)]
     pub struct RegistrationServer<T> {
         inner: Arc<T>,

@@ -165,7 +165,12 @@ pub(super) fn endpoints(location: &Location, data: &ResourceData) -> Html {
         };
         html! {
             td { (Health::of(&figures).dot()) " " (widgets::party(location, &party)) }
-            td { @if workload.healthy { (Health::Healthy.badge("ready")) } @else { (Health::Failing.badge("not ready")) } }
+            td {
+                @if let Some(reason) = &workload.maintenance { (Health::Idle.badge("maintenance")) " " span .muted { (reason) } }
+                @else if workload.is_silent { (Health::Failing.badge("silent")) }
+                @else if workload.healthy { (Health::Healthy.badge("ready")) }
+                @else { (Health::Failing.badge("not ready")) }
+            }
             td .muted { (workload.addresses.join(", ")) }
             td .muted { (sidecar) }
             (widgets::figure_cells(&figures, location.page_of(&party).as_ref()))

@@ -99,6 +99,7 @@ fn remedy(reason: Reason) -> String {
             "the proxy is older than {}, so it gets no changes, and fails when its certificate expires; upgrade it, restart its pod, or roll the controllers back",
             oldest_served_release()
         ),
+        Reason::Unregistered => "the host cannot register, so it gets no traffic".to_owned(),
         Reason::Other => "the proxy gets no configuration".to_owned(),
     }
 }

@@ -88,7 +88,13 @@ fn evaluate(response: &api::ProxiesResponse, lifetime: i64, now: i64) -> Vec<Fin
     let findings = [
         Finding::from_offenders(
             CheckId::ProxiesConnected,
-            &describe_all(&|proxy| proxy.controller.is_empty(), &name),
+            &describe_all(&|proxy| proxy.controller.is_empty(), &|proxy| {
+                if proxy.is_silent {
+                    format!("{} (silent; if it is gone, run `maille delete workload`)", proxy.node)
+                } else {
+                    name(proxy)
+                }
+            }),
             &format!(
                 "{}; every registered workload is connected",
                 pluralize(proxies.len(), "proxy", "proxies")

@@ -1,10 +1,10 @@
 //! Certificate issuance: authenticates and authorizes the caller, then signs and records the leaf.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustls_pki_types::CertificateDer;
-use xds_api::join_token::JoinToken;
 use xds_api::maille::v1::LapsedCertificate;
 use xds_api::maille::v1::refused_proxy::Reason;
 use xds_api::node::OutdatedProxy;
@@ -15,11 +15,10 @@ use crate::identity::csr::VerifiedCsr;
 use crate::identity::expired::{self, RenewalClaim};
 use crate::identity::issue::{self, IssueError, IssuingCa, LeafGrant};
 use crate::identity::service_account::{ServiceAccount, TokenReviewError};
-use crate::identity::tokens::{self, TokenError};
 use crate::identity::{controller_identity, now};
 use crate::security::pki;
 use crate::security::pki::{CertificateInfo, SubjectNames};
-use controller_model::{InvalidToken, Mesh, Name, State, TokenPurpose};
+use controller_model::{HostKey, Mesh, Name, State};
 
 /// A generous limit for `<namespace>/<workload>`.
 const MAX_WORKLOAD_LEN: usize = 320;
@@ -32,12 +31,16 @@ pub(super) const BURST: u32 = 32;
 const REFILL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A certificate request with the caller's credentials.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct CertifyInput<'a> {
     /// PKCS#10, DER.
     pub csr: &'a [u8],
     /// The join token, or empty.
     pub token: &'a str,
+    /// The JWT that the join token requires, or empty.
+    pub jwt: &'a str,
+    /// The caller's address.
+    pub source: Option<IpAddr>,
     /// A pod's service account token, or empty. A renewal has neither token.
     pub account_token: &'a str,
     /// The client certificate, whose chain was verified in the handshake.
@@ -77,7 +80,7 @@ pub(super) enum Holder<'a> {
 
 /// The identity that a caller may have, and why.
 pub(super) struct Entitlement {
-    /// The rate limit key. The caller cannot choose any part of it.
+    /// The rate limit key. The caller cannot vary it without bound.
     pub(super) rate_limit_key: String,
     pub(super) spiffe_id: String,
     /// `<namespace>/<workload>`, if the credential fixes it. A caller that could change its name
@@ -100,7 +103,15 @@ impl Authority {
     pub async fn certify(&self, input: CertifyInput<'_>) -> Result<IssuedCertificate, IssueError> {
         let key = VerifiedCsr::parse(input.csr)?;
         validate_workload(input.workload)?;
-        let (entitlement, state) = self.authenticate(input, &key).await?;
+        let (mut entitlement, state) = self.authenticate(input, &key).await?;
+        if let Some(certified) = &mut entitlement.workload
+            && entitlement.pod_uid.is_empty()
+            && let Some(claimed) = HostKey::parse(input.workload, &entitlement.spiffe_id)
+            && state.may_claim(certified, &claimed)
+        {
+            // This differs only for a host that was renamed before names became binding.
+            input.workload.clone_into(certified);
+        }
         let (workload, holder) = (input.workload, Holder::Proxy);
         let issued = self.issue(workload, holder, &key, entitlement, state).await;
         let Err(IssueError::Token(_)) = issued else {
@@ -109,7 +120,7 @@ impl Authority {
         // The token was used after that state was read, perhaps by this caller at another
         // controller whose response was lost.
         let state = self.inner.consensus.read().await?;
-        let entitlement = token_entitlement(&state, input.token, &key)?;
+        let (entitlement, state) = self.authenticate_host(input, &key, state).await?;
         self.issue(workload, holder, &key, entitlement, state).await
     }
 
@@ -224,14 +235,7 @@ impl Authority {
                 None => self.authenticate_renewal(input.leaf, state).await,
             };
         }
-        match token_entitlement(&state, input.token, key) {
-            // The token may have just been created through another controller.
-            Err(TokenError::Invalid(InvalidToken::Unknown(_))) => {
-                let state = self.inner.consensus.read().await?;
-                Ok((token_entitlement(&state, input.token, key)?, state))
-            }
-            entitlement => Ok((entitlement?, state)),
-        }
+        self.authenticate_host(input, key, state).await
     }
 
     pub(super) async fn authenticate_renewal(
@@ -362,41 +366,6 @@ impl Authority {
             renewed_sha256: Vec::new(),
         };
         Ok((entitlement, state))
-    }
-}
-
-/// Returns the entitlement of a join token's holder.
-fn token_entitlement(
-    state: &State,
-    token: &str,
-    key: &VerifiedCsr,
-) -> Result<Entitlement, TokenError> {
-    let token: JoinToken = token.parse()?;
-    let reason = format!("token {}", token.id);
-    let now = now();
-    match tokens::validate(state, &token, TokenPurpose::Workload, now) {
-        Err(used @ TokenError::Used { .. }) => {
-            let key = pki::fingerprint(key.spki());
-            let previous = tokens::certificate_for(state, &token, &key, now).ok_or(used)?;
-            Ok(Entitlement {
-                rate_limit_key: reason.clone(),
-                spiffe_id: previous.spiffe_id.clone(),
-                workload: Some(previous.workload.clone()),
-                pod_uid: String::new(),
-                reason,
-                token_id: String::new(),
-                renewed_sha256: previous.leaf_sha256.to_vec(),
-            })
-        }
-        granted => Ok(Entitlement {
-            rate_limit_key: reason.clone(),
-            spiffe_id: granted?,
-            workload: None,
-            pod_uid: String::new(),
-            reason,
-            token_id: token.id,
-            renewed_sha256: Vec::new(),
-        }),
     }
 }
 

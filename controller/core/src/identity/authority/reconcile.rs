@@ -343,6 +343,7 @@ mod tests {
         };
         Inner {
             refusals: Default::default(),
+            join_keys: Default::default(),
             settings,
             keyring: Arc::new(Keyring::new(Kek::new([7; 32]))),
             issuance_writer: IssuanceWriter::start(

@@ -99,6 +99,8 @@ impl KnownRootCa {
             leaf: None,
             expired: Some(expired),
             workload,
+            jwt: "",
+            source: None,
         };
         self.ca.authority.certify(input).await
     }

@@ -38,6 +38,8 @@ async fn a_host_cannot_get_a_host_name_as_its_common_name() {
         leaf: None,
         expired: None,
         workload: "db.example.com",
+        jwt: "",
+        source: None,
     };
     let issued = ca.authority.certify(input).await.unwrap();
     let leaf = pki::parse(&issued.chain[0]).unwrap();
@@ -60,6 +62,8 @@ async fn renewals_are_rate_limited_whatever_workload_name_is_claimed() {
             leaf: Some(&leaf),
             expired: None,
             workload: &format!("shop/web-{number}"),
+            jwt: "",
+            source: None,
         };
         match ca.authority.certify(input).await {
             Ok(next) => last = next,
@@ -101,6 +105,8 @@ async fn csr_for_another_identity_is_rejected_for_every_credential() {
         leaf: Some(&leaf),
         expired: None,
         workload: "shop/web-1",
+        jwt: "",
+        source: None,
     };
     let host = CertifyInput {
         token: &text,

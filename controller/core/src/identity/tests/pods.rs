@@ -34,6 +34,8 @@ async fn pod_key_cannot_renew_after_the_pod_is_deleted_or_replaced() {
         leaf: None,
         expired: None,
         workload: "shop/web-1",
+        jwt: "",
+        source: None,
     });
     let first = pki::parse(&first.await.unwrap().chain[0]).unwrap();
     let second = ca.renew(Some(&first)).await.unwrap();

@@ -164,6 +164,8 @@ async fn after_a_compromise_only_recorded_certificates_are_renewed() {
                 account_token: "",
                 expired: None,
                 workload: "",
+                jwt: "",
+                source: None,
             })
         };
         renew(&recorded).await.unwrap();

@@ -70,6 +70,8 @@ async fn only_anonymous_and_mesh_clients_are_accepted() {
         leaf: None,
         expired: None,
         workload: "",
+        jwt: "",
+        source: None,
     };
     let issued = ca.authority.certify(input).await.unwrap();
     let mesh_cert = RotatingCertificate::empty();

@@ -117,6 +117,7 @@ async fn invalid_token_requests_are_rejected_at_creation() {
             namespace: namespace.to_owned(),
             service_account: account.to_owned(),
             lifetime_seconds: lifetime,
+            terms: None,
         };
         let text = new_token(&state, &spec).unwrap_err().to_string();
         assert!(text.contains(fragment), "`{fragment}` is not in `{text}`");

@@ -3,12 +3,16 @@
 use super::{ObjectValidator, items};
 use crate::kinds::Failover;
 use crate::kinds::fields::retry_methods::{RETRY_METHODS_LABEL, RetryMethods};
+use crate::kinds::traffic_policy::UNHEALTHY_FALLBACK_LABEL;
 use crate::kinds::{
     Duration, TrafficPolicySpec,
     mesh_settings::Defaults,
     traffic_policy::{Balancer, Ejection, Retries},
 };
-use crate::{AnyObject, kinds::Kind};
+use crate::{
+    AnyObject,
+    kinds::{Kind, Object},
+};
 
 /// Checks the label that chooses the retried methods, on an object of any kind.
 pub(super) fn check_retry_methods(object: &AnyObject, validator: &mut ObjectValidator<'_>) {
@@ -28,7 +32,23 @@ pub(super) fn check_retry_methods(object: &AnyObject, validator: &mut ObjectVali
     }
 }
 
-pub(super) fn check(spec: &TrafficPolicySpec, validator: &mut ObjectValidator<'_>) {
+/// Checks the label that allows the fallback to unhealthy endpoints, on an object of any kind.
+pub(super) fn check_unhealthy_fallback(object: &AnyObject, validator: &mut ObjectValidator<'_>) {
+    let Some(value) = object.metadata().labels.get(UNHEALTHY_FALLBACK_LABEL) else {
+        return;
+    };
+    if ![Kind::TrafficPolicy, Kind::MeshSettings].contains(&object.kind()) {
+        let message =
+            format!("`{UNHEALTHY_FALLBACK_LABEL}` has no effect here; label the TrafficPolicy");
+        validator.warning("metadata.labels", message);
+    } else if value.parse::<bool>().is_err() {
+        let message = format!("`{UNHEALTHY_FALLBACK_LABEL}` must be \"true\" or \"false\"");
+        validator.error("metadata.labels", message);
+    }
+}
+
+pub(super) fn check(policy: &Object<TrafficPolicySpec>, validator: &mut ObjectValidator<'_>) {
+    let spec = &policy.spec;
     let settings = Defaults {
         timeout: spec.timeout,
         connect_timeout: spec.connect_timeout,
@@ -38,7 +58,15 @@ pub(super) fn check(spec: &TrafficPolicySpec, validator: &mut ObjectValidator<'_
         limits: spec.limits,
     };
     check_settings(&settings, "spec", validator);
-    if settings == Defaults::default() && spec.failover == Failover::None {
+    let is_labelled = policy
+        .metadata
+        .labels
+        .contains_key(UNHEALTHY_FALLBACK_LABEL);
+    if settings == Defaults::default()
+        && spec.failover == Failover::None
+        && !spec.close_connections
+        && !is_labelled
+    {
         validator.warning("spec", "this policy sets nothing");
     }
     let max_percent = spec.ejection.and_then(|it| it.max_percent);

@@ -11,6 +11,9 @@ pub(super) fn check(workload: &Object<WorkloadSpec>, validator: &mut ObjectValid
         validator.error("metadata.labels", message);
     }
     let spec = &workload.spec;
+    if spec.group {
+        check_group(spec, validator);
+    }
     let ports = || items("spec", "ports", &spec.ports);
     validator.reject_duplicates(ports().map(|(at, port)| (at + ".port", port.port)), "port");
     let names = ports().map(|(at, port)| (at + ".name", &port.name));
@@ -38,5 +41,22 @@ pub(super) fn check(workload: &Object<WorkloadSpec>, validator: &mut ObjectValid
             );
             validator.error(at, message);
         }
+    }
+}
+
+fn check_group(spec: &WorkloadSpec, validator: &mut ObjectValidator<'_>) {
+    if spec.service_account.is_none() {
+        let message = "is required with `group`; name the service account of the join token";
+        validator.error("spec.serviceAccount", message);
+    }
+    let admission = WorkloadSpec {
+        group: true,
+        service_account: spec.service_account.clone(),
+        ..WorkloadSpec::default()
+    };
+    if *spec != admission {
+        let message =
+            "a group has only `serviceAccount`; set other fields in the Workload of each host";
+        validator.error("spec.group", message);
     }
 }

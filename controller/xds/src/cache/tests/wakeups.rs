@@ -116,6 +116,7 @@ impl Fixture {
                 spiffe_id: String::new(),
                 certificate_not_after: 0,
                 redirection_fault: None,
+                is_stand_in: false,
                 host: None,
             };
             let handle = registry.register(client, DrainHandle::new(&CancellationToken::new()));

@@ -11,13 +11,14 @@ use controller_model::{Instance, Observe};
 const SENT: &str = "LDS +in/shop/web-1";
 const REMOVED: &str = "LDS -in/shop/web-1";
 
-fn host(app: &str, generation: u64) -> Instance {
-    Instance {
+fn host(named_port: u32, generation: u64) -> Instance {
+    let mut host = Instance {
         name: Name::new("shop", "web-1"),
-        labels: [("app".to_owned(), app.to_owned())].into(),
         identity: "spiffe://test.mesh/ns/shop/sa/web".to_owned(),
         ..instance("web-1", generation)
-    }
+    };
+    host.ports[0].port = named_port;
+    host
 }
 
 fn connect(log: TestLog, identity: &str, instance: InstanceClaim) -> Fixture {
@@ -43,7 +44,7 @@ fn workload_object_alone_yields_no_policies() {
     let workload = "apiVersion: maille.dev/v1alpha1\nkind: Workload\n\
                     metadata: {name: web-1, namespace: shop}\nspec: {serviceAccount: web}\n";
     log.put(workload).into_result().unwrap();
-    let host = host("web", 1);
+    let host = host(8080, 1);
     let mut fixture = connect(log, &host.identity, InstanceClaim::Any);
     assert_eq!(fixture.drain(), [REMOVED]);
     assert!(fixture.session.lacks_instance());
@@ -58,15 +59,15 @@ fn workload_object_alone_yields_no_policies() {
 }
 
 #[test]
-fn host_gets_no_policies_of_a_process_with_other_labels() {
-    let (mut log, own) = (TestLog::new(), host("web", 2));
-    let predecessor = Command::Register(host("old", 1));
+fn host_gets_no_policies_of_a_process_with_other_ports() {
+    let (mut log, own) = (TestLog::new(), host(8080, 2));
+    let predecessor = Command::Register(host(8081, 1));
     log.run(predecessor).into_result().unwrap();
     let digest = WorkloadDigest::new(&own.labels, [("http", 8080)].into_iter());
     let mut fixture = connect(log, &own.identity, InstanceClaim::Host(digest));
     assert_eq!(fixture.drain(), [REMOVED]);
     assert_eq!(run(&mut fixture, Command::Register(own)), [SENT]);
-    let successor = Command::Register(host("new", 3));
+    let successor = Command::Register(host(8082, 3));
     assert_eq!(run(&mut fixture, successor), [REMOVED]);
 }
 

@@ -1,7 +1,12 @@
 //! Translation of a workload port's authorization rules to RBAC for Envoy and gRPC. An RBAC config
 //! has one action, so deny and allow rules are separate configs.
 
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+use controller_model::upgrade::HOSTS_LEVEL;
+use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
+use xds_api::maille::v1::AuthorizationConditions;
 
 use xds_api::envoy::config::rbac::v3::rbac::Action as RbacAction;
 use xds_api::envoy::config::rbac::v3::{
@@ -28,7 +33,7 @@ use controller_model::kinds::MtlsMode;
 pub(crate) fn enforced_rules(mesh: &Mesh, filter: &AuthzName, dialect: Dialect) -> Option<Rbac> {
     let rules = rules(mesh, filter);
     let must_match = !filter.is_deny && rules.denies_by_default(Some(filter.port));
-    let policies = if filter.is_deny {
+    let mut policies = if filter.is_deny {
         let mut policies = policies(mesh, filter, &rules, Action::Deny, dialect);
         policies.extend(revoked::policies(mesh, dialect));
         policies.extend(deny_traversal(filter, &rules));
@@ -46,7 +51,33 @@ pub(crate) fn enforced_rules(mesh: &Mesh, filter: &AuthzName, dialect: Dialect) 
         policies(mesh, filter, &rules, Action::Allow, dialect)
     };
     let is_needed = must_match || !policies.is_empty();
+    if dialect == Dialect::Grpc && !filter.is_deny {
+        policies.extend(allow_health_check(mesh, filter));
+    }
     is_needed.then(|| to_rbac(filter, policies))
+}
+
+/// Admits the health check of a gRPC server's own agent. A sidecar's check meets no policy either.
+fn allow_health_check(mesh: &Mesh, filter: &AuthzName) -> Option<(String, Policy)> {
+    if mesh.level() < HOSTS_LEVEL {
+        return None;
+    }
+    let instance = mesh.instance(&filter.workload)?;
+    let loopback = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+    let own_addresses = instance.ip_addresses().chain(loopback);
+    let rule = AuthorizationRule {
+        identities: vec![instance.identity.clone()],
+        paths: vec!["/grpc.health.v1.Health/Check".to_owned()],
+        conditions: Some(AuthorizationConditions {
+            networks: own_addresses
+                .map(|ip| IpNet::from(ip).to_string())
+                .collect(),
+            ..AuthorizationConditions::default()
+        }),
+        ..AuthorizationRule::default()
+    };
+    let policy = policy(mesh, &rule, filter, Dialect::Grpc)?;
+    Some(("health-check".to_owned(), policy))
 }
 
 /// Builds the audit-mode counterpart as shadow rules. Returns `None` if they would deny nothing, as

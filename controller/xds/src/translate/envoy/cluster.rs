@@ -43,11 +43,11 @@ use crate::translate::upstream::cluster::{
 };
 use crate::translate::upstream::endpoint_at;
 use crate::translate::upstream::policy::{PortPolicy, policy};
-use crate::translate::upstream::protocol::{may_be_opaque, protocol_of};
+use crate::translate::upstream::protocol::{may_be_opaque, protocol, protocol_of};
 use crate::translate::workload::{protocols, trace};
-use controller_model::Mesh;
 use controller_model::kinds::MtlsPort;
 use controller_model::kinds::traffic_policy::{Algorithm, RetryBudget};
+use controller_model::{Mesh, MeshMode, in_namespace};
 
 /// Connect timeout for the local application and for destinations outside the mesh.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,7 +58,7 @@ const MIN_RETRY_CONCURRENCY: u32 = 100;
 const ENFORCE_PERCENT: u32 = 100;
 /// Panic threshold in percent: with fewer healthy endpoints, Envoy uses all of them. This is the
 /// lowest value that Envoy supports. At the default of 50, requests would go to new, unready pods
-/// as soon as they outnumber the others.
+/// as soon as they outnumber the others. 0 turns that off.
 const PANIC_THRESHOLD: f64 = 1.0;
 
 pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResource> {
@@ -242,7 +242,11 @@ fn eds_cluster_config(
         circuit_breakers: Some(circuit_breakers(policy)),
         common_lb_config: Some(CommonLbConfig {
             healthy_panic_threshold: Some(Percent {
-                value: PANIC_THRESHOLD,
+                value: if opaque && policy.opaque_needs_healthy {
+                    0.0
+                } else {
+                    PANIC_THRESHOLD
+                },
             }),
             // By default, Envoy delays endpoint health changes by up to a second.
             update_merge_window: Some(proto_duration(Duration::ZERO)),
@@ -274,12 +278,39 @@ fn eds_cluster_config(
             BTreeMap::new()
         } else {
             pack_options(&HttpProtocolOptions {
-                upstream_protocol_options: Some(downstream_protocol()),
+                upstream_protocol_options: Some(service_protocol(mesh, port)),
                 common_http_protocol_options: connection_age(mesh),
                 ..Default::default()
             })
         },
         ..base_eds_cluster(name)
+    }
+}
+
+/// Returns the HTTP version for a port's endpoints. A sidecar converts requests for its application,
+/// so only `Workload`s without one need their declared protocol. Envoy has one for a whole cluster.
+fn service_protocol(mesh: &Mesh, port: &ServicePortRef) -> UpstreamProtocolOptions {
+    // This spares a Service of pods the list of its endpoints.
+    let has_workloads = in_namespace(mesh.workloads(), &port.service.namespace)
+        .next()
+        .is_some();
+    if !has_workloads {
+        return downstream_protocol();
+    }
+    let mut unmeshed = mesh.endpoints(&port.service, port.port);
+    unmeshed.retain(|endpoint| endpoint.mesh == MeshMode::None);
+    let all_speak = |protocols: &[Protocol]| {
+        let mut declared = unmeshed.iter().map(|endpoint| protocol(endpoint.protocol));
+        !unmeshed.is_empty() && declared.all(|declared| protocols.contains(&declared))
+    };
+    if all_speak(&[Protocol::Http1]) {
+        explicit_protocol(ProtocolConfig::HttpProtocolOptions(
+            Http1ProtocolOptions::default(),
+        ))
+    } else if all_speak(&[Protocol::Http2, Protocol::Grpc]) {
+        explicit_protocol(ProtocolConfig::Http2ProtocolOptions(http2_options()))
+    } else {
+        downstream_protocol()
     }
 }
 

@@ -170,7 +170,9 @@ fn inbound_filter_chains_follow_protocol_and_mtls_mode() {
     detected.generation = 2;
     detected.ports[0].protocol = 0;
     // Detach the workload from the service that declares HTTP.
-    detected.labels.clear();
+    let relabelled = "{apiVersion: maille.dev/v1alpha1, kind: Workload, spec: {}, \
+        metadata: {name: web-4, namespace: shop, labels: {app: other}}}";
+    log.run(puts(relabelled)).into_result().unwrap();
     log.run(Command::Register(detected)).into_result().unwrap();
     let expected = [
         "mesh http 8080",

@@ -68,6 +68,8 @@ pub(super) fn eds_cluster(
         port: u32::from(port.port),
         balancer: balancer(&policy.balancer) as i32,
         hash_header: hash_header(&policy.balancer),
+        opaque_needs_healthy: policy.opaque_needs_healthy,
+        closes_connections: policy.closes_connections,
         last_connect_timeout: policy.last_connect_timeout.map(duration),
         ..extras
     };

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use xds_api::envoy::config::core::v3::HealthStatus;
 use xds_api::envoy::config::endpoint::v3::{LbEndpoint, LocalityLbEndpoints};
 use xds_api::maille::v1::{self, EndpointExtra};
 
@@ -11,9 +12,11 @@ use crate::names::ServicePortRef;
 use crate::translate::TranslatedResource;
 use crate::translate::messages::{locality, metadata};
 use crate::translate::upstream::locality::{assign_priorities, eligible};
+use crate::translate::upstream::policy::policy;
+use crate::translate::upstream::protocol::protocol;
 use crate::translate::upstream::{assignment, endpoint_at, health_status};
 use controller_model::upgrade::BALANCING_LEVEL;
-use controller_model::{Mesh, MeshMode, ServiceEndpoint};
+use controller_model::{Health, Mesh, MeshMode, ServiceEndpoint};
 
 /// Builds the EDS resource for clients at a location. Returns `None` if the port does not exist.
 pub(crate) fn translate(
@@ -25,6 +28,17 @@ pub(crate) fn translate(
     mesh.service_port(&port.service, port.port)?;
     let local = mesh.endpoints(&port.service, port.port);
     let mut located = eligible(mesh, port, client, local, lb_endpoint);
+    if policy(mesh, port).closes_connections {
+        // A client closes the connections of every endpoint that it does not find here.
+        for endpoint in mesh.departed_endpoints(&port.service, port.port) {
+            if endpoint.health == Health::Healthy
+                && let Some(mut converted) = lb_endpoint(&endpoint)
+            {
+                converted.health_status = HealthStatus::Draining as i32;
+                located.push((endpoint.locality, converted));
+            }
+        }
+    }
     let mut unprioritized = Vec::new();
     for (zone, lb_endpoints) in super::remote::endpoints(mesh, port) {
         if mesh.level() < BALANCING_LEVEL {
@@ -58,6 +72,7 @@ pub(crate) fn lb_endpoint(endpoint: &ServiceEndpoint) -> Option<LbEndpoint> {
         network: String::new(),
         remote: None,
         dials_application_port: endpoint.dials_application_port,
+        protocol: protocol(endpoint.protocol) as i32,
     };
     Some(LbEndpoint {
         health_status: health as i32,

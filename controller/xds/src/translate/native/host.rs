@@ -40,7 +40,7 @@ pub(super) fn translate(mesh: &Mesh, name: Arc<str>, service: &Name) -> Option<T
     Some(TranslatedResource::new(name, &listener, links))
 }
 
-fn ttl_seconds(mesh: &Mesh) -> u32 {
+pub(super) fn ttl_seconds(mesh: &Mesh) -> u32 {
     let ttl = mesh.settings().and_then(|entry| entry.object.spec.dns.ttl);
     let seconds = ttl.map(|ttl| ttl.get().as_secs());
     seconds.map_or(DEFAULT_TTL_SECONDS, |seconds| {

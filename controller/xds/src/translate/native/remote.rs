@@ -101,6 +101,7 @@ fn lb_endpoint(
         cluster: spec.trust_domain.clone(),
         network: String::new(),
         remote: Some(remote),
+        protocol: 0,
     };
     let health = if endpoint.is_healthy {
         HealthStatus::Healthy

@@ -42,6 +42,8 @@ pub(crate) fn sample_at(level: u32) -> TestLog {
     log.run(puts(&sample_text())).into_result().unwrap();
     for (name, address, health, locality) in [
         ("web-1", "10.0.0.1", 1, "eu/a"),
+        // Only a host that has been healthy is served as unhealthy.
+        ("web-2", "10.0.0.2", 1, "eu/b"),
         ("web-2", "10.0.0.2", 2, "eu/b"),
         ("web-3", "10.0.0.3", 0, "eu/b"),
     ] {

@@ -251,6 +251,9 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
         }
         Feature::Timeouts => policies(["timeout: 1s", "timeout: 2s"]),
         Feature::ConnectTimeouts => limited("connectTimeout: 2s"),
+        Feature::ClosedConnections => limited("closeConnections: true"),
+        // These depend on the endpoints. The mesh tests in `fleet` cover them.
+        Feature::UnhealthyFallback | Feature::UnmeshedProtocols => return None,
         Feature::RequestLimits => limited("limits: {maxRequests: 3}"),
         Feature::ConnectionLimits => limited("limits: {maxConnections: 3}"),
         Feature::Ejection => limited("ejection: {consecutiveErrors: 3}"),
@@ -309,6 +312,8 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
         | Feature::LoadReports
         | Feature::InboundReports
         | Feature::Tap
+        | Feature::Outages
+        | Feature::Maintenance
         | Feature::Agent => {
             return None;
         }

@@ -109,6 +109,7 @@ pub(crate) fn endpoint(
         locality: pod.locality.clone(),
         node: pod.node.clone(),
         changed_at,
+        protocol: None,
     };
     let group = LocalityLbEndpoints {
         locality: locality(&endpoint.locality),

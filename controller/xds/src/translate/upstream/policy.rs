@@ -4,9 +4,11 @@ use crate::names::ServicePortRef;
 use controller_model::Mesh;
 use controller_model::kinds::DEFAULT_AFFINITY_SECONDS;
 use controller_model::kinds::fields::retry_methods::RetryMethods;
-use controller_model::kinds::traffic_policy::{Algorithm, Balancer, Ejection, Limits, Retries};
-use controller_model::kinds::{Duration, SessionAffinity, TrafficPolicySpec};
-use controller_model::upgrade::BALANCING_LEVEL;
+use controller_model::kinds::traffic_policy::{
+    Algorithm, Balancer, Ejection, Limits, Retries, UNHEALTHY_FALLBACK_LABEL,
+};
+use controller_model::kinds::{Duration, Metadata, SessionAffinity, TrafficPolicySpec};
+use controller_model::upgrade::{BALANCING_LEVEL, HOSTS_LEVEL};
 
 /// Default timeout for connect plus handshake: far above any normal round trip, and well below
 /// typical client timeouts.
@@ -38,6 +40,9 @@ pub(crate) struct PortPolicy {
     pub(crate) last_connect_timeout: Option<Duration>,
     pub(crate) ejection: Option<Ejection>,
     pub(crate) limits: Limits,
+    /// Whether an opaque connection fails rather than use an unhealthy endpoint.
+    pub(crate) opaque_needs_healthy: bool,
+    pub(crate) closes_connections: bool,
 }
 
 /// Returns a port's effective policy. A port-specific policy overrides a service-wide one. Ties go
@@ -58,6 +63,7 @@ pub(crate) fn policy(mesh: &Mesh, port: &ServicePortRef) -> PortPolicy {
     let balancer = balancer.unwrap_or_default();
     let connect_timeout = configured.connect_timeout.or(defaults.connect_timeout);
 
+    let has_hosts_level = mesh.level() >= HOSTS_LEVEL;
     PortPolicy {
         balancer: PortBalancer {
             algorithm: balancer.algorithm.unwrap_or(default_algorithm(mesh)),
@@ -74,7 +80,20 @@ pub(crate) fn policy(mesh: &Mesh, port: &ServicePortRef) -> PortPolicy {
         last_connect_timeout: connect_timeout.is_none().then_some(LAST_CONNECT_TIMEOUT),
         ejection: ejection.filter(|ejection| ejection.consecutive_errors > 0),
         limits: configured.limits.or(defaults.limits).unwrap_or_default(),
+        opaque_needs_healthy: has_hosts_level && unhealthy_fallback(mesh, port) != Some(true),
+        closes_connections: has_hosts_level && configured.close_connections,
     }
+}
+
+/// Reads the label that allows opaque connections to unhealthy endpoints, from the port's policy
+/// or else from the settings.
+pub(crate) fn unhealthy_fallback(mesh: &Mesh, port: &ServicePortRef) -> Option<bool> {
+    let read = |metadata: &Metadata| metadata.labels.get(UNHEALTHY_FALLBACK_LABEL)?.parse().ok();
+    let of_policy = || {
+        let (name, _) = mesh.traffic_policy(&port.service, port.port)?;
+        read(&mesh.traffic_policies().get(name)?.object.metadata)
+    };
+    of_policy().or_else(|| read(&mesh.settings()?.object.metadata))
 }
 
 /// Returns the algorithm of a balancer that names none.

@@ -45,10 +45,15 @@ static CONFIG: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
     Arc::new(config)
 });
 
+/// Returns the config that accepts any server.
+pub(in crate::health) fn config() -> Arc<ClientConfig> {
+    CONFIG.clone()
+}
+
 /// Performs the handshake with the server at `host`.
 pub(super) async fn connect(host: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    let connector = TlsConnector::from(CONFIG.clone());
+    let connector = TlsConnector::from(config());
     connector.connect(name, stream).await
 }
 

@@ -147,13 +147,34 @@ impl IdentitySettings {
             return Err(IdentityError::NoToken { directory });
         };
         let requested = requested_id(self, current, Some(&token))?;
-        Ok(self.join_round(&token, &requested, key).await?)
+        let Some(jwt) = self.read_jwt() else {
+            return Ok(None);
+        };
+        let joined = self.join_round(&token, jwt.trim(), &requested, key).await?;
+        if joined.is_some() {
+            self.mark_used(&token).await;
+        }
+        Ok(joined)
+    }
+
+    /// Returns the JWT, which is empty if none is configured. Returns `None` while its file cannot
+    /// be read, because another unit may write it during the boot.
+    fn read_jwt(&self) -> Option<String> {
+        let Some(path) = &self.jwt_file else {
+            return Some(String::new());
+        };
+        let result = xds_api::text::read(path);
+        let result = result.inspect_err(|error| {
+            warn!(path = %path.display(), %error, "cannot read joinJwtFile; retrying");
+        });
+        result.ok()
     }
 
     /// Tries each controller once. Returns `None` if all failures were transient.
     async fn join_round(
         &self,
         token: &JoinToken,
+        jwt: &str,
         requested: &RequestedId,
         key: &PrivateKey,
     ) -> Result<Option<Credentials>, JoinFailure> {
@@ -161,7 +182,7 @@ impl IdentitySettings {
         let mut roots_mismatch = None;
         let mut any_unreachable = false;
         for controller in self.controllers.shuffled().await {
-            match issue::join(&controller, token, requested, key).await {
+            match issue::join(&controller, token, jwt, requested, key).await {
                 Ok(issued) => return Ok(Some(issued)),
                 Err(IssueError::Join(rejection @ JoinFailure::TokenRejected { .. })) => {
                     token_rejection = Some(rejection);

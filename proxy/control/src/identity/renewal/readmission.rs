@@ -87,12 +87,10 @@ impl Readmission {
         current: &Credentials,
         lockout: Lockout,
     ) -> Result<Option<Credentials>, KeyError> {
-        let token = self.settings.join_method.token().ok().flatten();
+        let token = self.settings.unused_token(current);
         let may_join = match (&self.settings.join_method, &token) {
             (JoinMethod::Pod(_), _) => lockout == Lockout::OtherMesh,
-            (_, Some(token)) => {
-                self.spent.as_ref() != Some(&token.id) && token.spiffe_id == *current.identity
-            }
+            (_, Some(token)) => self.spent.as_ref() != Some(&token.id),
             (_, None) => false,
         };
         // After the expiry, renewal itself falls back to the token.

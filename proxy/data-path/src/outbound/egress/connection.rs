@@ -268,7 +268,10 @@ impl EgressConnection {
             Ok(()) => match net::connect(self.destination, EGRESS_CONNECT_TIMEOUT).await {
                 Ok(upstream) => {
                     let upstream = Stream::new(upstream);
-                    return self.outbound.relay(stream, upstream, recorder).await;
+                    return self
+                        .outbound
+                        .relay(stream, upstream, recorder, pending())
+                        .await;
                 }
                 Err(_) => Failure::Connect,
             },

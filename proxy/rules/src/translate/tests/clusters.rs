@@ -31,6 +31,8 @@ fn translates_every_field() {
         affinity_timeout: Some(seconds(60)),
         last_connect_timeout: Some(seconds(10)),
         sidecars_originate_tls: false,
+        closes_connections: false,
+        opaque_needs_healthy: false,
     });
     message.outlier_detection = Some(cds::OutlierDetection {
         consecutive_5xx: number(7),

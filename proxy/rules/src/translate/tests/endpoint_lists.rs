@@ -80,7 +80,7 @@ fn invalid_values_are_rejected() {
     assert_rejected(
         PORT,
         &unknown,
-        "endpoints[0].lb_endpoints[0].health_status: 0 is neither HEALTHY nor UNHEALTHY",
+        "endpoints[0].lb_endpoints[0].health_status: 0 is not HEALTHY, UNHEALTHY or DRAINING",
     );
     let zero_weight = assignment(&native(), |entry| {
         entry.endpoints[0].lb_endpoints[0].load_balancing_weight = Some(UInt32Value { value: 0 });
