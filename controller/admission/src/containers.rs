@@ -13,6 +13,11 @@ use super::workload_api;
 use controller_core::identity::AUDIENCE;
 use controller_k8s::ROOTS_CONFIG_MAP;
 
+/// The period and the timeout of the liveness probe.
+const LIVENESS_PERIOD_SECONDS: u32 = 10;
+/// Five minutes. A restart closes all the pod's connections, and does not help a sidecar that is
+/// short of CPU. One that has crashed restarts without this probe.
+const LIVENESS_FAILURES: u32 = 30;
 /// The kubelet refreshes the token at 80 % of this. Only the first certificate needs a token.
 const TOKEN_SECONDS: u32 = 3_600;
 /// Ample for the key, the certificate and a large mesh's cached config. Counts as pod memory.
@@ -155,7 +160,7 @@ pub(super) fn proxy_container(
     set("env", environment());
     let port = json!({"name": "maille-metrics", "containerPort": METRICS_PORT});
     set("ports", json!([port]));
-    set("livenessProbe", http_probe("/live", 10));
+    set("livenessProbe", liveness_probe());
     // A short period, because it restarts within seconds after a crash.
     set("readinessProbe", http_probe("/ready", 2));
     let mut mounts = vec![
@@ -237,6 +242,13 @@ pub(super) fn environment() -> Value {
         field_ref("POD_NAMESPACE", "metadata.namespace"),
         field_ref("POD_IPS", "status.podIPs"),
     ])
+}
+
+fn liveness_probe() -> Value {
+    let mut probe = http_probe("/live", LIVENESS_PERIOD_SECONDS);
+    probe["timeoutSeconds"] = json!(LIVENESS_PERIOD_SECONDS);
+    probe["failureThreshold"] = json!(LIVENESS_FAILURES);
+    probe
 }
 
 fn http_probe(path: &str, seconds: u32) -> Value {

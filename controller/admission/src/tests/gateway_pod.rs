@@ -33,6 +33,14 @@ fn gateway_pod_is_meshed_and_never_injected() {
 }
 
 #[test]
+fn a_slow_proxy_is_not_restarted_for_five_minutes() {
+    let pod = template("proxy-workers", "1").unwrap();
+    let probe = &pod["spec"]["containers"][0]["livenessProbe"];
+    let fields = ["periodSeconds", "timeoutSeconds", "failureThreshold"];
+    assert_eq!(fields.map(|field| &probe[field]), [10, 10, 30]);
+}
+
+#[test]
 fn gateway_has_the_timeouts_for_lost_peers_but_no_other_limit_of_sidecars() {
     let injector = injector(|config| {
         for (name, value) in [("tcp-dead-peer-timeout", "1m"), ("http-max-headers", "100")] {
