@@ -132,6 +132,7 @@
       tier: full
       tests:
         - kubernetes::cli::the_cli_installs_upgrades_and_uninstalls_the_mesh
+        - kubernetes::cli::the_daemons_take_their_values_from_the_installation
         - kubernetes::install::*::full_tier
         - kubernetes::members
     # In CI, core/routing sends these requests, and routes checks statuses.

@@ -64,10 +64,24 @@ pub async fn run(mut arguments: Arguments) -> Outcome {
 
         Command::Install(args) => install::install(args, kubernetes, printer),
         Command::InstallCni(args) => {
-            install::install_daemon_set(&Chart::cni(), &args.namespace, &args.given, printer)
+            install::install_daemon_set(
+                &Chart::cni(),
+                &args.namespace,
+                &args.given,
+                kubernetes,
+                printer,
+            )
+            .await
         }
         Command::InstallNode(args) => {
-            install::install_daemon_set(&Chart::node(), &args.namespace, &args.given, printer)
+            install::install_daemon_set(
+                &Chart::node(),
+                &args.namespace,
+                &args.given,
+                kubernetes,
+                printer,
+            )
+            .await
         }
         Command::Upgrade(args) => match args.action {
             Some(UpgradeAction::Finalize) => finalize::run(&open().await?, printer).await,

@@ -40,6 +40,7 @@ use crate::args::operate::Check;
 pub(super) use catalog::list;
 use catalog::{CheckId, Scope};
 use control_plane::Installation;
+pub(super) use control_plane::configuration;
 use finding::{Finding, Verdict, add_unknown, one_line};
 
 /// The interval between two polls of controllers that are starting.

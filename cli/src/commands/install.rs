@@ -1,5 +1,6 @@
 //! `maille install`, `upgrade` and `uninstall`: render the embedded charts for `kubectl`.
 
+mod daemon_sets;
 mod prune;
 mod rollback;
 mod served_levels;
@@ -19,6 +20,7 @@ use serde_json::{Value, json};
 
 use crate::args::install::{ControlPlaneValues, CrdArgs, Install, Uninstall, Upgrade, ValueArgs};
 use crate::claims::ControllerClaims;
+pub(super) use daemon_sets::install_daemon_set;
 
 /// The Secret that stores the user's values for the next upgrade.
 const VALUES_SECRET: &str = "maille-values";
@@ -46,21 +48,6 @@ pub(super) fn install(args: &Install, target: &KubernetesArgs, printer: Printer)
     let user_values = UserValues::default().merge(&args.values)?;
     let manifests = manifests(&user_values, namespace, args.part)?;
     warn_about(&user_values, args.part)?;
-    print(&manifests, printer)
-}
-
-pub(super) fn install_daemon_set(
-    chart: &Chart,
-    namespace: &str,
-    given: &ValueArgs,
-    printer: Printer,
-) -> Outcome {
-    require_dedicated(namespace)?;
-    let overrides = apply_overrides(Value::Null, given)?;
-    // Its pods write to host directories on the nodes.
-    let mut manifests = vec![namespace_manifest(namespace, "privileged")?];
-    manifests.extend(chart.render(&overrides, namespace)?);
-    warn(&overlay(chart.values("values.yaml")?, overrides));
     print(&manifests, printer)
 }
 

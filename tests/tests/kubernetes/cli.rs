@@ -395,6 +395,29 @@ async fn check_uninstall(cluster: &Kubernetes) -> anyhow::Result<()> {
 }
 
 #[test]
+fn the_daemons_take_their_values_from_the_installation() -> anyhow::Result<()> {
+    Kubernetes::shared(async |cluster| {
+        let values = "--set=trustDomain=prod.test,image.registry=registry.test/mesh";
+        let installed = cluster
+            .maille(&["install", "--no-crds", "-o=json", values])
+            .await?;
+        let mut installed: Value = serde_json::from_str(&installed)?;
+        let objects = installed["items"]
+            .as_array_mut()
+            .context("a list has items")?;
+        objects.retain(|object| object["kind"] == "Namespace" || object["kind"] == "ConfigMap");
+        cluster.apply(&installed.to_string()).await?;
+
+        let node = cluster.maille(&["install-node"]).await?;
+        ensure!(node.contains("--trust-domain=prod.test"), "{node}");
+        ensure!(node.contains("registry.test/mesh/maille-proxy:"), "{node}");
+        let cni = cluster.maille(&["install-cni"]).await?;
+        ensure!(cni.contains("registry.test/mesh/maille-init:"), "{cni}");
+        Ok(())
+    })
+}
+
+#[test]
 fn the_cli_installs_upgrades_and_uninstalls_the_mesh() -> anyhow::Result<()> {
     Kubernetes::shared(async |cluster| {
         let report = maille_ok(cluster, &["check", "--pre", "-o", "json"]).await?;

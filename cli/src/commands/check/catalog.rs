@@ -522,6 +522,12 @@ checks! {
                 The check also fails if the namespace of `-n` does not exist."
             remedy: "Restart the workload with `kubectl rollout restart`. The pod's events show \
                 why the injector skipped it."
+        NodeDaemonsReady "node-daemons-ready"
+            verifies: "a node daemon is ready, if the node mode is enabled"
+            cause: "The daemon is not installed, cannot pull its image, or has another trust \
+                domain or cluster domain than the controllers."
+            remedy: "Apply the output of `maille install-node`, which takes those values from the \
+                control plane. Otherwise, read the log of a daemon's pod."
         PodsEnrolled "pods-enrolled"
             verifies: "the node daemon has meshed every pod of the node mode"
             cause: "The node mode is not enabled, the pod's node has no ready daemon, or the \

@@ -153,7 +153,10 @@ async fn unready_nodes(kubernetes: &Kubernetes, pods: &[Pod]) -> BTreeSet<String
 }
 
 /// Reads the controllers' configuration.
-pub(super) async fn configuration(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Value> {
+pub(in crate::commands) async fn configuration(
+    kubernetes: &Kubernetes,
+    namespace: &str,
+) -> Outcome<Value> {
     let found = config_map(kubernetes, namespace).await?;
     let text = entry(&found.data, "controller.yaml");
     let parsed = text.and_then(|text| serde_saphyr::from_str(text).ok());

@@ -36,7 +36,8 @@ async fn join_and_leave(cluster: &Kubernetes) -> anyhow::Result<()> {
     enrol(&shop).await?;
     early.exchange().await?;
     let check = shop.checker();
-    check.passes("pods-enrolled").await?;
+    let report = check.passes("pods-enrolled").await?;
+    report.expect("node-daemons-ready", "ok", &[])?;
     check
         .warns(
             "enrolment-complete",

@@ -91,8 +91,10 @@ fn evaluate(response: &api::ProxiesResponse, lifetime: i64, now: i64) -> Vec<Fin
             &describe_all(&|proxy| proxy.controller.is_empty(), &|proxy| {
                 if proxy.is_silent {
                     format!("{} (silent; if it is gone, run `maille delete workload`)", proxy.node)
-                } else {
-                    name(proxy)
+                } else if proxy.is_node_proxy {
+format!("{} (node mode; its node's daemon starts it, so check that pod)", proxy.node)
+} else {
+name(proxy)
                 }
             }),
             &format!(

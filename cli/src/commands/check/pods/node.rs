@@ -20,23 +20,28 @@ pub(super) async fn findings(
     settings: &Value,
     namespaces: &[Namespace],
     pods: &[Pod],
-) -> [Finding; 5] {
+) -> [Finding; 6] {
     let is_relevant = |it: &&Pod| pod::enrolment(it).is_some() || is_selected(it, namespaces);
     let pods: Vec<&Pod> = pods.iter().filter(is_relevant).collect();
     let daemons = match settings["nodeDaemon"]["namespace"].as_str() {
-        Some(namespace) if !pods.is_empty() => {
+        Some(namespace) => {
             let selector = format!("labelSelector=app.kubernetes.io%2Fname%3D{DAEMON_NAME}");
             let path = format!("/api/v1/namespaces/{namespace}/pods?{selector}");
             kubernetes.list_as::<Pod>(&path).await.map(Some)
         }
-        _ => Ok(None),
+        None => Ok(None),
     };
     let lowered = match &daemons {
         Ok(daemons) => lowered_requests(daemons.as_deref().unwrap_or_default()),
         Err(failure) => Finding::from_failure(CheckId::NodeDaemonsFit, failure),
     };
+    let ready = match &daemons {
+        Ok(daemons) => ready_daemons(daemons.as_deref()),
+        Err(failure) => Finding::from_failure(CheckId::NodeDaemonsReady, failure),
+    };
     let enrolled = daemons.map(|daemons| unenrolled(&pods, namespaces, daemons.as_deref()));
     [
+        ready,
         Finding::from_result(CheckId::PodsEnrolled, enrolled),
         incomplete(&pods),
         lost_rules(&pods),
@@ -61,6 +66,29 @@ fn is_selected(object: &Pod, namespaces: &[Namespace]) -> bool {
         }
     };
     is_chosen && !has_sidecar && pod::can_have_sidecar(object)
+}
+
+/// `daemons` is `None` if the node mode is not enabled.
+fn ready_daemons(daemons: Option<&[Pod]>) -> Finding {
+    let good = match daemons {
+        Some(_) => "a node daemon is ready",
+        None => "the node mode is not enabled",
+    };
+    let bad = match daemons {
+        Some([]) => {
+            "the node mode is enabled, but it has no daemon; run `maille install-node | kubectl apply -f -`, or unset node.enabled"
+        }
+        Some(_) | None => {
+            "no node daemon is ready, so no pod can be enrolled; `kubectl logs` of one has the cause, such as another trust domain"
+        }
+    };
+    let passed = daemons.is_none_or(|daemons| daemons.iter().any(pod::is_ready));
+    Finding::new(
+        CheckId::NodeDaemonsReady,
+        passed,
+        good.to_owned(),
+        bad.to_owned(),
+    )
 }
 
 /// `daemons` is `None` if the node mode is not enabled.

@@ -52,6 +52,9 @@ impl<'a> Shop<'a> {
         cluster
             .apply(&cluster.maille(&["install", VALUES]).await?)
             .await?;
+        shop.checker()
+            .fails("node-daemons-ready", &["maille install-node"])
+            .await?;
         cluster
             .apply(&cluster.node_daemon_manifests("drainSeconds=25").await?)
             .await?;
