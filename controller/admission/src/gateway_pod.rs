@@ -13,13 +13,16 @@ use super::proxy_config;
 use super::resources::gateway_resources;
 use super::settings::{SidecarKind, SidecarSettings};
 use controller_k8s::{GatewayPods, ResourcePolicy};
-use controller_model::kinds::gateway::parameters::ContainerResources;
+use controller_model::kinds::gateway::parameters::{
+    ContainerResources, IMAGE_ANNOTATION, check_tag,
+};
 
-/// The settings that a Gateway's annotations may change. Images and user IDs are not among them,
-/// because the permission to create a Gateway must not include running arbitrary pods.
-const GATEWAY_SETTINGS: [&str; 7] = [
+/// The settings that a Gateway's annotations may change. The permission to create a Gateway must
+/// not include running arbitrary pods, so an image changes only its tag, and user IDs are absent.
+const GATEWAY_SETTINGS: [&str; 8] = [
     "access-log",
     "http-unreachable-timeout",
+    "proxy-image",
     "proxy-log-format",
     "proxy-log-level",
     "proxy-workers",
@@ -43,6 +46,7 @@ impl GatewayPods for Injector {
         namespace: &Value,
     ) -> Result<Value, String> {
         let mut settings = gateway_settings(self.settings.clone(), annotations)?;
+        let is_pinned = annotations.contains_key(IMAGE_ANNOTATION);
         settings.users.allocate_for_gateway(namespace);
         // A gateway has no application.
         settings.workload_api = false;
@@ -57,6 +61,10 @@ impl GatewayPods for Injector {
             fields.remove("restartPolicy");
         }
         let mut annotations = json!({INJECT: "disabled", INJECTED: SidecarKind::Native.name()});
+        if is_pinned {
+            // `maille check` tells a pinned pod by this.
+            annotations[IMAGE_ANNOTATION] = json!(settings.proxy_image);
+        }
         if let Some(format) = &settings.access_log {
             annotations[ACCESS_LOG] = json!(format);
         }
@@ -78,6 +86,10 @@ impl GatewayPods for Injector {
         }))
     }
 
+    fn repository(&self) -> &str {
+        repository(&self.settings.proxy_image)
+    }
+
     fn resources(&self, configured: &ContainerResources, policy: &ResourcePolicy) -> Value {
         gateway_resources(configured, policy)
     }
@@ -93,7 +105,10 @@ fn gateway_settings(
         let Some(name) = key.strip_prefix(SETTING_PREFIX) else {
             continue;
         };
-        let result = if GATEWAY_SETTINGS.contains(&name) {
+        let result = if key == IMAGE_ANNOTATION {
+            check_pin(repository(&settings.proxy_image), value)
+                .and_then(|()| settings.set(name, value))
+        } else if GATEWAY_SETTINGS.contains(&name) {
             settings.set(name, value)
         } else {
             let supported = GATEWAY_SETTINGS.join(", ");
@@ -111,6 +126,25 @@ fn gateway_settings(
     // Selects the proxy's own drain delay, instead of that of a classic sidecar.
     settings.native_sidecar = true;
     Ok(settings)
+}
+
+/// Returns an image's name without its tag and digest.
+fn repository(image: &str) -> &str {
+    let name = image.split_once('@').map_or(image, |(name, _)| name);
+    match name.rsplit_once(':') {
+        // Otherwise, the colon precedes the registry's port.
+        Some((repository, tag)) if !tag.contains('/') => repository,
+        Some(_) | None => name,
+    }
+}
+
+fn check_pin(repository: &str, image: &str) -> Result<(), String> {
+    match image.strip_prefix(&format!("{repository}:")) {
+        Some(tag) => check_tag(tag),
+        None => Err(format!(
+            "a gateway runs only the installation's image; write {repository}:TAG"
+        )),
+    }
 }
 
 /// Returns the drain timeout, which the settings hold as `<n>s` or `<n>ms`, rounded up.

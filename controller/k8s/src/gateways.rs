@@ -39,6 +39,9 @@ pub trait GatewayPods: Debug + Send + Sync {
         namespace: &Value,
     ) -> Result<Value, String>;
 
+    /// Returns the repository of the proxy's image.
+    fn repository(&self) -> &str;
+
     /// Returns the container's `resources` in a namespace with this policy.
     fn resources(&self, configured: &ContainerResources, policy: &ResourcePolicy) -> Value;
 }

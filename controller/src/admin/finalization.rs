@@ -1,10 +1,13 @@
 //! Lists the objects whose traffic changes when the upgrade is finalized, for the check
 //! `finalization` and for `maille upgrade finalize`. Pure.
 
+use std::collections::BTreeSet;
+
 use xds_api::maille::v1 as api;
 use xds_api::node::LEVEL;
 
-use controller_model::Mesh;
+use controller_model::kinds::gateway::parameters::IMAGE_ANNOTATION;
+use controller_model::{Kind, Mesh, ObjectKey};
 use controller_review::{EXTENSION_CHANGE, PLAINTEXT_CHANGE, extension_changes, plaintext_changes};
 use controller_xds::{
     LOGIN_CHANGE, backend_tls_changes, balancer_changes, fallback_changes, locality_changes,
@@ -27,6 +30,8 @@ const RETRIES: &str = "retries stop repeating a POST, a PATCH or a gRPC call tha
 const UNHEALTHY_FALLBACK: &str = "opaque connections fail while no endpoint is healthy, instead of \
     going to an unhealthy one; to keep that fallback, give its TrafficPolicy or MeshSettings the \
     label `maille.dev/unhealthy-fallback: \"true\"`, or else \"false\"";
+const PINNED_GATEWAY: &str = "it keeps working, but is pinned to an earlier release, which the \
+    controllers of the next one will refuse; move or remove the pin before that upgrade";
 const VERSIONLESS: &str = "on an HTTP port without `appProtocol`, sidecars begin to reject request \
     lines without an HTTP version, such as a health check's bare `GET /`; give such checks a \
     version, and declare the port's `appProtocol`";
@@ -56,6 +61,7 @@ pub(super) fn list(mesh: &Mesh, is_visible: &dyn Fn(&str) -> bool) -> api::Final
         (EXTENSION_CHANGE, extension_changes(mesh, is_visible)),
         (PLAINTEXT_CHANGE, plaintext_changes(mesh, is_visible)),
         (LOGIN_CHANGE, login_changes(mesh, is_visible)),
+        (PINNED_GATEWAY, outdated_pins(mesh, is_visible)),
         (
             PLAINTEXT_FALLBACK,
             mesh.plaintext_fallback_changes(is_visible),
@@ -71,4 +77,68 @@ pub(super) fn list(mesh: &Mesh, is_visible: &dyn Fn(&str) -> bool) -> api::Final
         found.omitted += u32::try_from(omitted).unwrap_or_default();
     }
     found
+}
+
+/// Returns the Gateways whose pinned tag is the version of an earlier release. Only the annotation
+/// can pin one before finalization.
+fn outdated_pins(mesh: &Mesh, is_visible: &dyn Fn(&str) -> bool) -> BTreeSet<ObjectKey> {
+    let mut found = BTreeSet::new();
+    for (name, entry) in mesh.gateways() {
+        let image = entry
+            .object
+            .spec
+            .infrastructure
+            .annotations
+            .get(IMAGE_ANNOTATION);
+        if is_visible(&name.namespace) && image.is_some_and(|it| is_earlier_release(it)) {
+            found.insert(ObjectKey::new(Kind::Gateway, name.clone()));
+        }
+    }
+    found
+}
+
+fn is_earlier_release(image: &str) -> bool {
+    let release = |version: &str| {
+        let mut numbers = version
+            .trim_start_matches('v')
+            .split('.')
+            .map(str::parse::<u32>);
+        Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+    };
+    let pinned = image
+        .split('@')
+        .next()
+        .and_then(|name| release(name.rsplit_once(':')?.1));
+    pinned.is_some() && pinned < release(env!("CARGO_PKG_VERSION"))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use controller_model::testing::TestLog;
+
+    #[test]
+    fn a_gateway_that_is_pinned_to_an_earlier_release_is_named() {
+        let current = env!("CARGO_PKG_VERSION");
+        for (tag, expected) in [
+            ("0.5.0", 1),
+            ("v0.5.1@sha256:ab", 1),
+            (current, 0),
+            ("dev", 0),
+        ] {
+            let mut log = TestLog::at_level(LEVEL - 1);
+            let gateway = format!(
+                "{{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {{name: edge}}, \
+                 spec: {{gatewayClassName: maille, listeners: [{{name: http, port: 80, protocol: HTTP}}], \
+                 infrastructure: {{annotations: {{{IMAGE_ANNOTATION}: 'r:5000/maille-proxy:{tag}'}}}}}}}}"
+            );
+            log.put(&gateway).into_result().unwrap();
+            assert_eq!(
+                list(log.state.mesh(), &|_| true).changes.len(),
+                expected,
+                "{tag}"
+            );
+        }
+    }
 }

@@ -54,8 +54,43 @@ mod full_tier {
             Checker::for_kubernetes(cluster)
                 .passes("plain-text-taken")
                 .await?;
-            check_scaling(cluster).await
+            check_scaling(cluster).await?;
+            check_pin(cluster).await
         })
+    }
+
+    /// No image has the pinned tag, so the rollout stays at its first pod.
+    async fn check_pin(cluster: &Kubernetes) -> anyhow::Result<()> {
+        cluster
+            .kubectl(&["create", "priorityclass", "edge", "--value=10"])
+            .await?;
+        let ranges = json!(["10.0.0.0/8"]);
+        let spec = json!({"replicas": 1, "image": {"tag": "0.0.1"}, "priorityClassName": "edge", "loadBalancerSourceRanges": ranges});
+        cluster
+            .apply(&object("GatewayParameters", "edge", &spec))
+            .await?;
+        let pod = json!({"priorityClassName": "edge", "containers": [{"image": "localhost/maille-proxy:0.0.1"}]});
+        for (kind, spec) in [
+            ("deployment", json!({"template": {"spec": pod}})),
+            ("service", json!({"loadBalancerSourceRanges": ranges})),
+        ] {
+            let name = format!("-n {NAMESPACE} {kind}/edge-maille");
+            await_object(cluster, &name, json!({"spec": spec})).await?;
+        }
+        let check = Checker::for_kubernetes(cluster).with_args(&["--wait=0", "--proxy"]);
+        check
+            .warns(
+                "sidecars-current",
+                &["is pinned to localhost/maille-proxy:0.0.1"],
+            )
+            .await?;
+
+        let system = json!({"priorityClassName": "system-node-critical"});
+        let refused = cluster
+            .apply(&object("GatewayParameters", "edge", &system))
+            .await;
+        ensure!(refused.is_err_and(|error| format!("{error:#}").contains("a system class")));
+        Ok(())
     }
 
     async fn follow_the_guide(cluster: &Kubernetes) -> anyhow::Result<()> {

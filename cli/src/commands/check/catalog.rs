@@ -567,7 +567,8 @@ checks! {
         SidecarsCurrent "sidecars-current"
             verifies: "every sidecar runs the current image"
             cause: "A sidecar's image differs from the one that the injector would add now."
-            remedy: "Restart the workload with `kubectl rollout restart`."
+            remedy: "Restart the workload with `kubectl rollout restart`. For a Gateway, move or \
+                remove its pin."
         MeshPortOpen "mesh-port-open"
             verifies: "no NetworkPolicy blocks sidecars"
             cause: "A NetworkPolicy blocks a port on which sidecars reach each other or the \

@@ -263,23 +263,32 @@ fn missing_sidecars(injection: &InjectionPolicy<'_>, pods: &[Pod]) -> Finding {
 
 /// Finds sidecars whose image differs from the one that the injector would add.
 fn outdated_sidecars(meshed: &[&Pod], namespaces: &[Namespace], image: &str) -> Finding {
+    let is_gateway = |pod: &Pod| pod.label(GATEWAY_LABEL).is_some();
     let is_outdated = |pod: &Pod| {
-        let namespace = find_named(namespaces, pod.namespace());
-        // A gateway ignores its namespace's settings.
-        let namespace = namespace.filter(|_| pod.label(GATEWAY_LABEL).is_none());
-        let inherited = || namespace?.annotation(IMAGE_ANNOTATION);
-        let expected = pod.annotation(IMAGE_ANNOTATION).or_else(inherited);
+        let inherited = || find_named(namespaces, pod.namespace())?.annotation(IMAGE_ANNOTATION);
+        let chosen = pod.annotation(IMAGE_ANNOTATION).or_else(inherited);
+        // A gateway's annotation only postpones its upgrade.
+        let expected = chosen.filter(|_| !is_gateway(pod)).unwrap_or(image);
         let mut proxies = containers(pod).filter(|one| one.name == "maille-proxy");
-        proxies.any(|one| !has_image(one, expected.unwrap_or(image)))
+        proxies.any(|one| !has_image(one, expected))
     };
     let failing = meshed
         .iter()
         .filter(|pod| !image.is_empty() && is_outdated(pod));
+    let describe = |pod: &&Pod| match pod.annotation(IMAGE_ANNOTATION) {
+        Some(pinned) if is_gateway(pod) => {
+            format!(
+                "{} (its Gateway is pinned to {pinned}; move or remove the pin)",
+                pod.qualified_name()
+            )
+        }
+        Some(_) | None => pod.qualified_name(),
+    };
     let remedy =
         format!("the sidecar image is not {image}; restart these pods (`kubectl rollout restart`)");
     Finding::from_offenders(
         CheckId::SidecarsCurrent,
-        &names(failing.copied()),
+        &Vec::from_iter(failing.map(describe)),
         "every sidecar runs the current version",
         &remedy,
     )
@@ -316,6 +325,19 @@ mod tests {
     fn pod(name: &str, annotations: Value) -> Value {
         let metadata = json!({"namespace": "shop", "name": name, "annotations": annotations});
         json!({"metadata": metadata, "spec": {}})
+    }
+
+    #[test]
+    fn a_pinned_gateway_lags_although_it_has_the_image_of_its_annotation() {
+        let mut pinned = pod("edge", json!({IMAGE_ANNOTATION: "proxy:1"}));
+        pinned["spec"]["containers"] = json!([{"name": "maille-proxy", "image": "proxy:1"}]);
+        assert!(outdated_sidecars(&pinned, &[], "proxy:2").passed());
+        pinned["metadata"]["labels"] = json!({GATEWAY_LABEL: "edge"});
+        let finding = outdated_sidecars(&pinned, &[], "proxy:2");
+        assert!(
+            finding.detail.contains("is pinned to proxy:1"),
+            "{finding:?}"
+        );
     }
 
     #[test]

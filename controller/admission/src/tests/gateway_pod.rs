@@ -41,6 +41,31 @@ fn a_slow_proxy_is_not_restarted_for_five_minutes() {
 }
 
 #[test]
+fn a_gateway_can_be_pinned_only_to_a_tag_of_the_installed_repository() {
+    let repository = "registry.test:5000/mesh/maille-proxy";
+    let injector = injector(|config| config.proxy_image = format!("{repository}:2@sha256:ab"));
+    let pin = |image: &str| {
+        let annotation = ("config.maille.dev/proxy-image".to_owned(), image.to_owned());
+        injector.template("edge", &BTreeMap::from([annotation]), &Value::Null)
+    };
+    for tag in ["1.2.3", "1@sha256:cd"] {
+        let image = format!("{repository}:{tag}");
+        assert_eq!(
+            pin(&image).unwrap()["spec"]["containers"][0]["image"],
+            image
+        );
+    }
+    for suffix in ["", ":", "-fork:1", ":5000/other:1", "/other:1"] {
+        assert!(pin(&format!("{repository}{suffix}")).is_err(), "{suffix}");
+    }
+    assert!(
+        pin("other.test/maille-proxy:1")
+            .unwrap_err()
+            .contains("installation's image")
+    );
+}
+
+#[test]
 fn gateway_has_the_timeouts_for_lost_peers_but_no_other_limit_of_sidecars() {
     let injector = injector(|config| {
         for (name, value) in [("tcp-dead-peer-timeout", "1m"), ("http-max-headers", "100")] {

@@ -12,7 +12,9 @@ use crate::client::resource_policy::ResourcePolicy;
 use controller_core::config::GatewaysConfig;
 use controller_model::Kind;
 use controller_model::gateway::{ListenerProtocol, ResolvedGateway, ResolvedListener};
-use controller_model::kinds::gateway::parameters::{ExternalTrafficPolicy, GatewayServiceType};
+use controller_model::kinds::gateway::parameters::{
+    ExternalTrafficPolicy, GatewayServiceType, IMAGE_ANNOTATION,
+};
 use controller_model::kinds::gateway::pods::{SpreadConstraint, UnsatisfiableAction};
 use controller_model::kinds::{GatewaySpec, StringFormat};
 use xds_api::ports;
@@ -97,8 +99,14 @@ impl GatewayPlan<'_> {
         pods: &dyn GatewayPods,
         namespace: &Value,
     ) -> Result<Vec<(OwnedKind, Option<Value>)>, String> {
-        let annotations = &self.spec.infrastructure.annotations;
-        let mut template = pods.template(&self.gateway.name.name, annotations, namespace)?;
+        let mut annotations = self.spec.infrastructure.annotations.clone();
+        if let Some(image) = &self.gateway.parameters.image {
+            let pinned = || format!("{}:{}", pods.repository(), image.tag);
+            annotations
+                .entry(IMAGE_ANNOTATION.to_owned())
+                .or_insert_with(pinned);
+        }
+        let mut template = pods.template(&self.gateway.name.name, &annotations, namespace)?;
         template["spec"]["containers"][0]["resources"] =
             pods.resources(&self.gateway.parameters.resources, &self.resource_policy);
         let mut account = self.object(OwnedKind::ServiceAccount);
@@ -193,6 +201,9 @@ impl GatewayPlan<'_> {
         if !parameters.image_pull_secrets.is_empty() {
             pod["imagePullSecrets"] = json!(parameters.image_pull_secrets);
         }
+        if let Some(class) = &parameters.priority_class_name {
+            pod["priorityClassName"] = json!(class);
+        }
         let over_nodes = SpreadConstraint {
             topology_key: "kubernetes.io/hostname".to_owned(),
             max_skew: None,
@@ -268,6 +279,12 @@ impl GatewayPlan<'_> {
         }
         if !parameters.ip_families.is_empty() {
             spec["ipFamilies"] = json!(parameters.ip_families);
+        }
+        if let Some(class) = &parameters.load_balancer_class {
+            spec["loadBalancerClass"] = json!(class);
+        }
+        if !parameters.load_balancer_source_ranges.is_empty() {
+            spec["loadBalancerSourceRanges"] = json!(parameters.load_balancer_source_ranges);
         }
         let ranges = &self.config.external_ip_ranges;
         let requested = self.gateway.addresses.iter().copied();

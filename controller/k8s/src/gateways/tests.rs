@@ -21,8 +21,18 @@ use controller_model::{Command, Kind, Name, Observe};
 struct BarePods;
 
 impl GatewayPods for BarePods {
-    fn template(&self, _: &str, _: &BTreeMap<String, String>, _: &Value) -> Result<Value, String> {
-        Ok(json!({"spec": {"containers": [{"name": "maille-proxy"}]}}))
+    fn template(
+        &self,
+        _: &str,
+        annotations: &BTreeMap<String, String>,
+        _: &Value,
+    ) -> Result<Value, String> {
+        let image = annotations.get("config.maille.dev/proxy-image");
+        Ok(json!({"spec": {"containers": [{"name": "maille-proxy", "image": image}]}}))
+    }
+
+    fn repository(&self) -> &str {
+        "registry.test/maille-proxy"
     }
 
     fn resources(&self, configured: &ContainerResources, _: &ResourcePolicy) -> Value {
@@ -135,6 +145,25 @@ fn only_a_new_load_balancer_defaults_to_the_local_policy() {
     check(explicit("Cluster"), "", Some("Cluster"));
     check(json!({"serviceType": "NodePort"}), "", None);
     check(json!({"serviceType": "ClusterIP"}), "", None);
+}
+
+#[test]
+fn parameters_choose_the_version_the_priority_and_the_load_balancer() {
+    let parameters = json!({
+        "image": {"tag": "1.2.3"}, "priorityClassName": "edge",
+        "loadBalancerClass": "example.test/internal", "loadBalancerSourceRanges": ["10.0.0.0/8"],
+    });
+    let objects = desired_with(&[80], json!({}), parameters.clone(), |_| ());
+    let spec = |kind| &objects[&kind].as_ref().unwrap()["spec"];
+    let pod = &spec(OwnedKind::Deployment)["template"]["spec"];
+    assert_eq!(
+        pod["containers"][0]["image"],
+        "registry.test/maille-proxy:1.2.3"
+    );
+    assert_eq!(pod["priorityClassName"], "edge");
+    for field in ["loadBalancerClass", "loadBalancerSourceRanges"] {
+        assert_eq!(spec(OwnedKind::Service)[field], parameters[field]);
+    }
 }
 
 #[test]

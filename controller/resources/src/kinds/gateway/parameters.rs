@@ -10,6 +10,8 @@ use super::pods::{
 };
 use crate::kinds::{Duration, StringFormat, is_default, labels, ordered};
 
+/// The limit of the OCI distribution specification.
+const MAX_TAG_BYTES: usize = 128;
 /// Fits the memory of a small proxy, and a usual limit on open files.
 const DEFAULT_MAX_CONNECTIONS: u32 = 20_000;
 /// Enough for a handshake on a slow mobile network.
@@ -103,6 +105,48 @@ pub struct GatewayParametersSpec {
     /// The credentials for the proxy's image.
     #[serde(default, skip_serializing_if = "is_default")]
     pub image_pull_secrets: Vec<PullSecret>,
+    /// Holds the pods at one version while the control plane is upgraded. Default: they follow it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub image: Option<PinnedImage>,
+    /// The pods' PriorityClass. Those of the system are not allowed. Default: none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Subdomain))]
+    pub priority_class_name: Option<String>,
+    /// The implementation of a `LoadBalancer` Service. Kubernetes cannot change it for an existing
+    /// one. Default: the cluster's.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::LabelKey))]
+    pub load_balancer_class: Option<String>,
+    /// The clients that the load balancer admits, if it supports that. Default: all.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Network))]
+    pub load_balancer_source_ranges: Vec<String>,
+}
+
+/// The annotation in a Gateway's `spec.infrastructure` that pins its image, as `<repository>:<tag>`.
+/// It takes precedence over the parameters.
+pub const IMAGE_ANNOTATION: &str = "config.maille.dev/proxy-image";
+
+/// A version of the proxy's image. The repository is always that of the installation, because the
+/// pods get the listeners' private keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
+pub struct PinnedImage {
+    /// A tag of the installation's `maille-proxy` repository.
+    pub tag: String,
+}
+
+/// Checks that text is an image's tag, which may have a digest. It cannot name another repository.
+pub fn check_tag(text: &str) -> Result<(), String> {
+    let (tag, digest) = text.split_once("@sha256:").unwrap_or((text, ""));
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if (1..=MAX_TAG_BYTES).contains(&tag.len()) && tag.bytes().chain(digest.bytes()).all(is_valid) {
+        return Ok(());
+    }
+    Err(format!(
+        "{text:?} is not a tag; write only the part after the image's colon"
+    ))
 }
 
 impl GatewayParametersSpec {

@@ -8,7 +8,7 @@ use crate::kinds::{
     GatewayParametersSpec, GatewaySpec, ListenerSetSpec,
     gateway::{
         listener::{CLIENT_ERROR_PAGE_OPTION, Listener, TLS_OPTIONS},
-        parameters::GatewayServiceType,
+        parameters::{GatewayServiceType, check_tag},
         pods::TolerationOperator,
     },
 };
@@ -77,11 +77,30 @@ pub(super) fn check_parameters(spec: &GatewayParametersSpec, validator: &mut Obj
         let message = "a `ClusterIP` Service has no external traffic; remove this field";
         validator.error("spec.externalTrafficPolicy", message);
     }
+    let has_balancer_fields =
+        spec.load_balancer_class.is_some() || !spec.load_balancer_source_ranges.is_empty();
+    if has_balancer_fields && spec.service_type != GatewayServiceType::LoadBalancer {
+        let message = "only a `LoadBalancer` has a class and source ranges; remove those fields";
+        validator.error("spec.serviceType", message);
+    }
     check_pods(spec, validator);
 }
 
 /// Checks what the API server would reject in the Gateway's Deployment or autoscaler.
 fn check_pods(spec: &GatewayParametersSpec, validator: &mut ObjectValidator<'_>) {
+    if let Some(Err(message)) = spec.image.as_ref().map(|image| check_tag(&image.tag)) {
+        validator.error("spec.image.tag", message);
+    }
+    // The controllers create the pods, so the editor's own permissions would not stop this.
+    if spec
+        .priority_class_name
+        .as_ref()
+        .is_some_and(|it| it.starts_with("system-"))
+    {
+        let message =
+            "a system class could evict the cluster's own pods; name another PriorityClass";
+        validator.error("spec.priorityClassName", message);
+    }
     if let Some(autoscaling) = &spec.autoscaling {
         if spec.replicas.is_some() {
             validator.error(
