@@ -3,13 +3,21 @@
 
 mod ports;
 
-use controller_model::kinds::WorkloadSelection;
+use super::unenforced::runs_without_proxy;
+use controller_model::kinds::mesh_settings::SETTINGS_NAMESPACE;
+use controller_model::kinds::{AuthorizationPolicySpec, WorkloadSelection};
 use controller_model::{AnyObject, Kind, Mesh, Name};
 pub(super) use ports::missed_ports;
 
 /// Returns the field path and a warning if the object is such a policy.
 pub(super) fn empty_target(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
     let namespace = &*object.metadata().namespace;
+    if let AnyObject::AuthorizationPolicy(policy) = object
+        && namespace == SETTINGS_NAMESPACE
+        && policy.spec.target_ref.is_none()
+    {
+        return empty_system_policy(mesh, &policy.spec);
+    }
     if let Some(selection) = object.selection().filter(|it| it.selector.is_some()) {
         let text = "it currently selects no workloads, so this policy has no effect until it does";
         let is_empty = mesh.matching_workloads(namespace, selection).is_empty()
@@ -32,6 +40,23 @@ pub(super) fn empty_target(mesh: &Mesh, object: &AnyObject) -> Option<(String, S
         );
         ("spec.targetRef".to_owned(), text)
     })
+}
+
+/// Checks a policy of the namespace from which one can apply to others.
+fn empty_system_policy(mesh: &Mesh, spec: &AuthorizationPolicySpec) -> Option<(String, String)> {
+    let text = if spec.is_mesh_wide() {
+        let is_empty = mesh.workloads_under_mesh_wide(spec).is_empty();
+        is_empty.then(|| {
+            "it currently selects no workloads, so this policy has no effect until it does"
+                .to_owned()
+        })
+    } else {
+        let own = mesh.matching_workloads(SETTINGS_NAMESPACE, spec.selection());
+        own.iter().all(|workload| runs_without_proxy(mesh, workload)).then(|| format!(
+            "this policy applies only to {SETTINGS_NAMESPACE}, where it selects no meshed workload; for all namespaces, add `namespaceSelector: {{}}`"
+        ))
+    };
+    Some(("spec.namespaceSelector".to_owned(), text?))
 }
 
 /// Returns whether a Service without pods has a like selector, so that the pods are yet to come.

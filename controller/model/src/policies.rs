@@ -13,6 +13,7 @@ pub mod handover;
 pub mod hops;
 pub(crate) mod index;
 pub mod key_sets;
+mod mesh_wide;
 pub mod policy_attachment;
 pub mod precedence;
 pub mod protective;

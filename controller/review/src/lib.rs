@@ -11,6 +11,7 @@ mod finding;
 mod change;
 mod opaque;
 mod plaintext;
+mod mesh_wide;
 mod written;
 mod diversions;
 mod versions;
@@ -53,6 +54,7 @@ impl Change<'_> {
         findings.extend(extensions::find(self));
         findings.extend(detachment::find(self));
         findings.extend(access::find(self));
+        findings.extend(mesh_wide::find(self));
         Review {
             findings,
             gaps: GapReview::new(self).map(Box::new),

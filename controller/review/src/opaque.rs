@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use controller_capabilities::servers::{Server, ServerCache};
 use controller_capabilities::{opaque_ports, runs_without_proxy};
-use controller_model::kinds::Action;
 use controller_model::kinds::authorization_policy::{AuthorizationRule, Operation};
+use controller_model::kinds::{Action, AuthorizationPolicySpec};
 use controller_model::policies::server_policy::{ServerPolicy, ServerSpec};
 use controller_model::{AnyObject, Mesh, Name};
 
@@ -34,6 +34,9 @@ pub(crate) fn warning(
         Some(("spec.ports".to_owned(), text))
     };
     match object {
+        AnyObject::AuthorizationPolicy(policy) if policy.spec.is_mesh_wide() => {
+            for_mesh_wide_policy(mesh, &key.name, &policy.spec)
+        }
         AnyObject::AuthorizationPolicy(_) => for_policy(mesh, &mesh.server_policy(&key)?),
         _ if !mesh.has_server_policies(&key.name.namespace) => None,
         AnyObject::Service(service) => service.spec.ports.iter().find_map(|port| {
@@ -76,6 +79,30 @@ fn for_policy(mesh: &Mesh, policy: &ServerPolicy<'_>) -> Option<(String, String)
         }
     }
     None
+}
+
+fn for_mesh_wide_policy(
+    mesh: &Mesh,
+    name: &Name,
+    spec: &AuthorizationPolicySpec,
+) -> Option<(String, String)> {
+    let policy = ServerPolicy {
+        name,
+        spec: ServerSpec::Authorization(spec),
+    };
+    if !closes(&policy, None) {
+        return None;
+    }
+    mesh.workloads_under_mesh_wide(spec)
+        .iter()
+        .find_map(|workload| {
+            let mut ports = opaque_servers(mesh, workload)
+                .into_iter()
+                .map(|server| server.port);
+            let port = ports.find(|port| closes(&policy, Some(*port)))?;
+            let text = describe(&policy, port, &format!("workload {workload}"));
+            Some(("spec.rules".to_owned(), text))
+        })
 }
 
 /// Returns the opaque ports that a workload's sidecar serves.

@@ -6,6 +6,7 @@ use crate::detachment::unresolved_targets;
 use crate::diversions::code_of;
 use crate::finding::{Code, Finding, Severity};
 use controller_capabilities::{BypassFinder, runs_without_proxy};
+use controller_model::kinds::mesh_settings::SETTINGS_NAMESPACE;
 use controller_model::{Kind, Mesh, ObjectKey, Rollout};
 
 /// Returns the findings of some namespaces, also in a rollout. A text names an object of another
@@ -82,6 +83,11 @@ fn unproxied_target(mesh: &Mesh, key: &ObjectKey) -> Option<String> {
         };
         runs_without_proxy(mesh, workload) && is_server()
     })?;
+    if key.name.namespace == SETTINGS_NAMESPACE && policy.kind() == Kind::AuthorizationPolicy {
+        return Some(format!(
+            "{key} applies only to {SETTINGS_NAMESPACE}, where {workload} has no proxy; for all namespaces, add `namespaceSelector: {{}}`"
+        ));
+    }
     Some(format!(
         "{key} is not enforced on workload {workload}, which runs without a proxy; add it to the mesh, or take it out of the policy's target"
     ))

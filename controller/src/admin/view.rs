@@ -17,6 +17,8 @@ mod secret;
 mod settings;
 mod workload;
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 use tonic::Status;
 use xds_api::generated::maille::v1 as api;
@@ -306,13 +308,22 @@ fn authorization_policy_view(
             let text = format!("{}{}", target.name, port.unwrap_or_default());
             (text, found.unwrap_or_default())
         }
+        None if spec.is_mesh_wide() => (
+            format!("mesh-wide: {}", spec.selection()),
+            mesh.workloads_under_mesh_wide(spec),
+        ),
         None => (
             spec.selection().to_string(),
             mesh.covered_workloads(&name.namespace, spec.selection()),
         ),
     };
-    let workloads: Vec<String> = workloads.into_iter().map(|item| item.name).collect();
-    let mut status = json!({ "workloads": workloads });
+    let mut status = if spec.is_mesh_wide() {
+        // It may select every pod of the mesh.
+        let namespaces = BTreeSet::from_iter(workloads.iter().map(|item| &item.namespace));
+        json!({ "namespaces": namespaces })
+    } else {
+        json!({ "workloads": Vec::from_iter(workloads.iter().map(|item| &item.name)) })
+    };
     let target_ref = spec.target_ref.as_ref();
     if target_ref.is_some_and(|target| target.kind != TargetKind::Service) {
         let key = ObjectKey::new(Kind::AuthorizationPolicy, name.clone());

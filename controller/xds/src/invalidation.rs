@@ -135,6 +135,7 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
                 }
                 Kind::Workload => add_workload(&meshes, &key.name, &mut keys),
                 Kind::AuthorizationPolicy | Kind::BasicAuthPolicy => {
+                    add_mesh_wide_policy(&meshes, &key, &mut keys);
                     for target in meshes.iter().filter_map(|mesh| mesh.target_of(&key)) {
                         add_guarded_backends(&meshes, &target, &mut keys);
                     }
@@ -155,8 +156,15 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
                 | Kind::GatewayClass
                 | Kind::GatewayParameters
                 | Kind::Secret
-                | Kind::ConfigMap
-                | Kind::Namespace => {}
+                | Kind::ConfigMap => {}
+                Kind::Namespace => {
+                    if meshes
+                        .iter()
+                        .any(|mesh| mesh.mesh_wide_policies().next().is_some())
+                    {
+                        namespaces.insert(key.name.name);
+                    }
+                }
             },
             MeshChange::Instance(name) => add_workload(&meshes, &name, &mut keys),
             MeshChange::Handover(name) => {
@@ -220,6 +228,15 @@ fn add_guarded_backends(meshes: &[&Mesh; 2], route: &ObjectKey, keys: &mut Keys)
                 let workloads = mesh.workloads_of(&backend.service(&route.name));
                 keys.extend(workloads.into_iter().map(InvalidationKey::Workload));
             }
+        }
+    }
+}
+
+fn add_mesh_wide_policy(meshes: &[&Mesh; 2], key: &ObjectKey, keys: &mut Keys) {
+    for mesh in meshes {
+        if let Some(spec) = mesh.mesh_wide_policy(key) {
+            let workloads = mesh.workloads_under_mesh_wide(spec);
+            keys.extend(workloads.into_iter().map(InvalidationKey::Workload));
         }
     }
 }

@@ -10,6 +10,7 @@ mod envoy_parity;
 mod handover;
 mod keys;
 mod lifecycle;
+mod mesh_wide;
 mod optional_tokens;
 mod restarts;
 mod selectors;

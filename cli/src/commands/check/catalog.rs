@@ -587,11 +587,13 @@ checks! {
                 it."
             remedy: "Restart the pod, or upgrade its node daemon."
         ScrapePortsOpen "scrape-ports-open"
-            verifies: "strict mTLS closes no port that Prometheus scrapes"
-            cause: "Strict mTLS rejects the scrapes of a Prometheus without a sidecar."
-            remedy: "Inject a sidecar into Prometheus. Or add a `Permissive` override for the port \
-                to `mtls.overrides` in MeshSettings, and leave the port out of any `RequireMTLS` \
-                policy. See docs/guides/strict-mtls.md."
+            verifies: "the mesh closes no port that Prometheus scrapes"
+            cause: "No policy allows the scrapes, or strict mTLS rejects a Prometheus without a \
+                sidecar. If no pod of Prometheus is found, only the latter is checked."
+            remedy: "Allow Prometheus in a mesh-wide policy, and inject a sidecar into it. Without \
+                one, also add a `Permissive` override for the port to `mtls.overrides` in \
+                MeshSettings, and leave the port out of any `RequireMTLS` policy. See \
+                docs/guides/mesh-wide-policies.md."
     }
 }
 

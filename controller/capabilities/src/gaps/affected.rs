@@ -12,6 +12,11 @@ use controller_model::{AnyObject, Kind, Mesh, Name, ObjectKey, Protocol, in_name
 
 /// Returns whether a workload enforces a policy on its inbound traffic.
 pub(crate) fn is_server(mesh: &Mesh, object: &AnyObject, workload: &Name) -> bool {
+    if let AnyObject::AuthorizationPolicy(policy) = object
+        && policy.spec.is_mesh_wide()
+    {
+        return mesh.is_under_mesh_wide(&policy.spec, workload);
+    }
     if object.metadata().namespace != workload.namespace {
         return false;
     }

@@ -24,6 +24,7 @@ pub fn is_copy(first: &AnyObject, second: &AnyObject) -> bool {
                 routed_backends: _,
                 fallback: _,
                 audit: _,
+                namespace_selector: _,
             } = &first.spec;
             *action == second.spec.action && *rules == second.spec.rules
         }

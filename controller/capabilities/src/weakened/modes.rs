@@ -27,6 +27,7 @@ pub(super) struct Modes<'a> {
 
 #[derive(PartialEq)]
 struct Override<'a> {
+    /// Empty for all namespaces.
     namespace: &'a str,
     labels: &'a BTreeMap<String, String>,
     /// Empty for all ports.
@@ -123,6 +124,6 @@ impl Override<'_> {
         let has_labels = labels.all(|(key, value)| other.labels.get(key) == Some(value));
         let has_ports = self.ports.is_empty()
             || (!other.ports.is_empty() && other.ports.iter().all(|it| self.ports.contains(it)));
-        self.namespace == other.namespace && has_labels && has_ports
+        (self.namespace.is_empty() || self.namespace == other.namespace) && has_labels && has_ports
     }
 }

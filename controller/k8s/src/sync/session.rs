@@ -18,13 +18,13 @@ use tracing::{error, info, warn};
 
 use super::certificates::CertificateSync;
 use super::checkpoint::CheckpointSchedule;
-use super::gateway_sources::{disabled, namespace_labels, touched};
+use super::gateway_sources::{disabled, touched};
 use super::pending::{ListOutcome, ObservedItem, PendingChanges};
 use super::pod_order::PodOrder;
 use super::resource_index::{ResourceEntries, ResourceIndex};
 use super::sources::{
-    EventStream, Localities, WatchEvent, custom_resources, namespaces, nodes, poll_versions,
-    services, slices,
+    EventStream, Localities, WatchEvent, custom_resources, namespace_labels, namespaces, nodes,
+    poll_versions, services, slices,
 };
 use super::watch_set::WatchSet;
 use super::{K8sSyncer, RETRY_INTERVAL, committed_state};
@@ -133,6 +133,8 @@ impl<'a> SyncSession<'a> {
     /// watched once their versions are known.
     fn initial_kinds(&self, state: &State) -> Vec<WatchedKind> {
         let is_needed = |kind: Kind| match &self.syncer.gateways {
+            // Mesh-wide policies select namespaces too.
+            _ if kind == Kind::Namespace => true,
             _ if !kind.is_gateway_kind() => !kind.is_route() && kind != Kind::ServiceImport,
             Some(_) => kind != Kind::ReferenceGrant,
             None => state.observed().keys().any(|key| key.kind() == kind),
@@ -228,10 +230,10 @@ impl<'a> SyncSession<'a> {
         match kind {
             WatchedKind::Namespaces => namespaces(client),
             WatchedKind::Objects(Kind::Service) => services(client),
+            WatchedKind::Objects(Kind::Namespace) => namespace_labels(client),
             WatchedKind::Objects(kind) if kind.is_gateway_kind() && self.certificates.is_none() => {
                 disabled(kind)
             }
-            WatchedKind::Objects(Kind::Namespace) => namespace_labels(client),
             WatchedKind::Objects(Kind::Secret) => touched::<Secret>(client, Kind::Secret),
             WatchedKind::Objects(Kind::ConfigMap) => touched::<ConfigMap>(client, Kind::ConfigMap),
             WatchedKind::Objects(_) | WatchedKind::Grants => {

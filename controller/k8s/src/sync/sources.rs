@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 
 use super::pending::{ItemKey, ObservedItem, is_policy_input};
 use super::pod_order::PodChange;
+use super::resource_index::{mesh_metadata, object_key};
 use crate::client::versions::ServedVersions;
 use crate::client::watch::{WatchedKind, api_resource, has_status};
 use crate::client::watch::{is_interruption, list_again_after, list_and_watch};
@@ -27,7 +28,8 @@ use crate::translate::reference_grant::GATEWAY_API;
 use crate::translate::topology::{self, ZoneCapacity};
 use controller_core::util::rate_limit::{Rate, TokenBucket};
 use controller_core::util::telemetry::error_chain;
-use controller_model::{Instance, Kind, Name, ObjectKey};
+use controller_model::kinds::{NamespaceSpec, Object};
+use controller_model::{Instance, Kind, Name, ObjectKey, ObservedObject};
 
 pub(super) const PAGE_SIZE: u32 = 500;
 /// Interval of API version discovery. CRDs can be upgraded while the controller is watching.
@@ -144,6 +146,26 @@ pub(super) fn namespaces(client: Client) -> EventStream {
         let name = namespace.metadata.name.clone()?;
         let item = ObservedItem::Namespace(name.clone());
         Some((ItemKey::Namespace(name), Some(item)))
+    });
+    watch(Api::all(client), Config::default(), watched, handler)
+}
+
+/// Watches the labels of namespaces, by which listeners and mesh-wide policies select them.
+pub(super) fn namespace_labels(client: Client) -> EventStream {
+    let watched = WatchedKind::Objects(Kind::Namespace);
+    let handler = translate_events(watched, |namespace: &core::Namespace| {
+        let key = object_key(Kind::Namespace, &namespace.metadata);
+        let object = Object {
+            metadata: mesh_metadata(&key, &namespace.metadata),
+            spec: NamespaceSpec {},
+        };
+        let observed = ObservedObject {
+            key: key.clone(),
+            json: object.to_json(),
+            source: translate::source(&namespace.metadata)?,
+            manager: String::new(),
+        };
+        Some((ItemKey::Object(key), Some(ObservedItem::Object(observed))))
     });
     watch(Api::all(client), Config::default(), watched, handler)
 }

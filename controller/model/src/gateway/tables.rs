@@ -6,10 +6,8 @@ use crate::{
     kinds::{
         gateway::listener::{AllowedNamespaces, FromNamespaces, Listener},
         mesh_settings::SETTINGS_NAMESPACE,
-        namespace::NAME_LABEL,
         route::{BackendRef, BackendRejection, ServiceKind},
     },
-    mesh::cluster_name,
 };
 
 impl Mesh {
@@ -70,11 +68,7 @@ impl Mesh {
             FromNamespaces::Same => own == namespace,
             FromNamespaces::None => false,
             FromNamespaces::Selector => allowed.selector.as_ref().is_some_and(|selector| {
-                let entry = self.namespaces().get(&cluster_name(namespace));
-                selector.matches(|key| match key {
-                    NAME_LABEL => Some(namespace),
-                    _ => entry?.object.metadata.labels.get(key).map(String::as_str),
-                })
+                selector.matches(|key| self.namespace_label(namespace, key))
             }),
         }
     }

@@ -38,6 +38,8 @@ pub(crate) enum Relation {
     ExtendedIn(String),
     /// A blanket policy covers this namespace.
     BlanketIn(String),
+    /// An `AuthorizationPolicy` selects namespaces.
+    MeshWide,
     /// A `TrafficPolicy` of this namespace fails over.
     FailsOverIn(String),
 }
@@ -220,6 +222,9 @@ impl Mesh {
         }
         if self.server_policy(key).is_some_and(|it| it.is_blanket()) {
             found.push(Relation::BlanketIn(key.name.namespace.clone()));
+        }
+        if self.mesh_wide_policy(key).is_some() {
+            found.push(Relation::MeshWide);
         }
         if specs(self.traffic_policies(), [key]).any(|(_, spec)| spec.failover != Failover::None) {
             found.push(Relation::FailsOverIn(key.name.namespace.clone()));

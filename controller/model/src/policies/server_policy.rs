@@ -40,6 +40,7 @@ impl<'a> ServerPolicy<'a> {
     /// Views an object, which need not be stored, if it has one of the [`SERVER_KINDS`].
     pub fn new(name: &'a Name, object: &'a AnyObject) -> Option<Self> {
         let spec = match object {
+            AnyObject::AuthorizationPolicy(policy) if policy.spec.is_mesh_wide() => return None,
             AnyObject::AuthorizationPolicy(policy) => ServerSpec::Authorization(&policy.spec),
             AnyObject::JwtPolicy(policy) => ServerSpec::Jwt(&policy.spec),
             AnyObject::ExternalAuthPolicy(policy) => ServerSpec::ExternalAuth(&policy.spec),
@@ -144,6 +145,13 @@ impl<'a> ServerPolicy<'a> {
         self.routed_backends() == Some(RoutedBackends::Exempt) || self.requires_mtls()
     }
 
+    /// Returns whether the sidecars of an `AuthorizationPolicy`'s own namespace enforce it. Only
+    /// gateways authorize by route.
+    fn is_for_own_servers(&self) -> bool {
+        let is_mesh_wide = matches!(self.spec, ServerSpec::Authorization(it) if it.is_mesh_wide());
+        self.route_target().is_none() && !is_mesh_wide
+    }
+
     pub fn requires_mtls(&self) -> bool {
         matches!(self.spec, ServerSpec::Authorization(it) if it.action == Action::RequireMtls)
     }
@@ -215,8 +223,7 @@ impl Mesh {
             key,
             ServerSpec::Authorization,
         )
-        // Only gateways authorize by route.
-        .filter(|policy| policy.route_target().is_none())
+        .filter(ServerPolicy::is_for_own_servers)
         .or_else(|| get(self.jwt_policies(), key, ServerSpec::Jwt))
         .or_else(|| get(self.external_auth_policies(), key, ServerSpec::ExternalAuth))
         .or_else(|| get(self.rate_limit_policies(), key, ServerSpec::RateLimit))
@@ -281,8 +288,7 @@ impl Mesh {
             (self.authorization_policies(), self.external_auth_policies());
         let limits = self.rate_limit_policies();
         list(authorization, namespace, ServerSpec::Authorization)
-            // Only gateways authorize by route.
-            .filter(|policy| policy.route_target().is_none())
+            .filter(ServerPolicy::is_for_own_servers)
             .chain(list(self.jwt_policies(), namespace, ServerSpec::Jwt))
             .chain(list(external, namespace, ServerSpec::ExternalAuth))
             .chain(list(limits, namespace, ServerSpec::RateLimit))

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use controller_model::Kind;
 use controller_model::Name;
+use controller_model::kinds::mesh_settings::SETTINGS_NAMESPACE;
 use http::StatusCode;
 use http::request::Parts;
 use proxy_rules::failure::Failure;
@@ -160,7 +162,11 @@ impl Trace {
                 .split_once(' ')
                 .filter(|(kind, _)| *kind != "MeshSettings");
             let namespace = parts.and_then(|(_, name)| Some(name.split_once('/')?.0));
-            if namespace.is_some_and(|it| !is_visible(it)) {
+            // Users must see which mesh-wide policy denies them.
+            let is_mesh_wide = parts
+                .is_some_and(|(kind, _)| kind == Kind::AuthorizationPolicy.name())
+                && namespace == Some(SETTINGS_NAMESPACE);
+            if !is_mesh_wide && namespace.is_some_and(|it| !is_visible(it)) {
                 (*object, *rule) = Default::default();
                 "it depends on an object that you may not view".clone_into(text);
             }

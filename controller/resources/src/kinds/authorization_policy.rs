@@ -9,6 +9,7 @@ use super::{
     policy_target::{PolicyTarget, RoutedBackends},
     route::ServiceKind,
 };
+use crate::kinds::gateway::listener::NamespaceSelector;
 
 /// The warning for a rule whose `from` has been emptied.
 pub const MATCHES_EVERY_CLIENT: &str = "without entries, the rule matches every client, also in plaintext; to match none, remove the rule";
@@ -59,9 +60,18 @@ pub struct AuthorizationPolicySpec {
     /// Default: none (`Allow` allows nothing, `Deny` denies nothing).
     #[serde(default, skip_serializing_if = "is_default")]
     pub rules: Vec<AuthorizationRule>,
+    /// Applies a policy of `maille-system` to the selected namespaces, or with `{}` to all. Such an
+    /// `Allow` policy only adds access. Default: the policy's own namespace.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub namespace_selector: Option<NamespaceSelector>,
 }
 
 impl AuthorizationPolicySpec {
+    /// Returns whether the policy selects namespaces, instead of applying to its own.
+    pub const fn is_mesh_wide(&self) -> bool {
+        self.namespace_selector.is_some()
+    }
+
     /// Returns the `selector` and the `ports`, which apply if there is no `targetRef`.
     pub fn selection(&self) -> WorkloadSelection<'_> {
         WorkloadSelection {
@@ -71,9 +81,10 @@ impl AuthorizationPolicySpec {
     }
 
     /// Returns whether `other` is a fallback that yields to this policy on a port that both cover.
-    /// A policy in audit mode never replaces an enforced one.
+    /// A policy in audit mode never replaces an enforced one, and a mesh-wide one replaces none.
     pub fn replaces(&self, other: &Self) -> bool {
         other.fallback
+            && !self.is_mesh_wide()
             && self.action == Action::Allow
             && (other.audit || !self.audit)
             && (!self.fallback || (self.selector.is_some() && other.selector.is_none()))

@@ -20,10 +20,12 @@ struct GatedField {
 
 /// Each release adds its new fields, and removes those of the oldest level that it serves.
 const FIELDS: &[GatedField] = &[
+    new_field(Kind::AuthorizationPolicy, "spec.namespaceSelector", 6),
     new_field(Kind::GatewayParameters, "spec.image", 6),
     new_field(Kind::GatewayParameters, "spec.loadBalancerClass", 6),
     new_field(Kind::GatewayParameters, "spec.loadBalancerSourceRanges", 6),
     new_field(Kind::GatewayParameters, "spec.priorityClassName", 6),
+    new_field(Kind::MeshSettings, "spec.mtls.overrides.allNamespaces", 6),
     new_field(Kind::TrafficPolicy, "spec.closeConnections", 6),
     new_field(Kind::Workload, "spec.group", 6),
 ];

@@ -135,9 +135,14 @@ pub enum DefaultAuthorization {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
 pub struct MtlsOverride {
-    /// The namespace to which the override applies.
+    /// The namespace to which the override applies. Required without `allNamespaces`.
+    #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("format" = StringFormat::Label))]
     pub namespace: String,
+    /// Applies the override to its `ports` in every namespace. An override that names a namespace
+    /// wins a tie. Default: `false`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub all_namespaces: bool,
     /// Restricts the override to workloads with these labels. Default: all workloads in the
     /// namespace.
     #[serde(default, skip_serializing_if = "is_default")]

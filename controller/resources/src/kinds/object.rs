@@ -95,10 +95,11 @@ macro_rules! declare_objects {
                 match self { $(Self::$kind(object) => object.spec.attached_target(),)* }
             }
 
-            /// Returns the selection if the object is a policy without a target.
+            /// Returns the selection if the object is a policy without a target, for its own namespace.
             pub fn selection(&self) -> Option<WorkloadSelection<'_>> {
                 if let Self::AuthorizationPolicy(policy) = self {
-                    return policy.spec.target_ref.is_none().then(|| policy.spec.selection());
+                    let is_local = policy.spec.target_ref.is_none() && !policy.spec.is_mesh_wide();
+                    return is_local.then(|| policy.spec.selection());
                 }
                 match self { $(Self::$kind(object) => object.spec.attached_selection(),)* }
             }

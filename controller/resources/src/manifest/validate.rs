@@ -66,7 +66,8 @@ pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
         AnyObject::TcpRoute(object) => tcp_route::check(&object.spec, validator),
         AnyObject::Workload(object) => workload::check(object, validator),
         AnyObject::AuthorizationPolicy(object) => {
-            authorization_policy::check(&object.spec, validator)
+            authorization_policy::check(&object.spec, validator);
+            authorization_policy::check_mesh_wide(object, validator);
         }
         AnyObject::JwtPolicy(object) => jwt_policy::check(&object.spec, validator),
         AnyObject::ExternalAuthPolicy(object) => auth_policies::check_external(object, validator),

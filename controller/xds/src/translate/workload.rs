@@ -89,11 +89,13 @@ pub(crate) fn overrides<'a>(
 ) -> Vec<&'a MtlsOverride> {
     let settings = mesh.settings().into_iter();
     let all = settings.flat_map(|entry| &entry.object.spec.mtls.overrides);
-    all.filter(|candidate| {
-        candidate.namespace == workload.namespace
+    let mut found = Vec::from_iter(all.filter(|candidate| {
+        (candidate.all_namespaces || candidate.namespace == workload.namespace)
             && (candidate.match_labels.is_empty() || selects(&candidate.match_labels, labels))
-    })
-    .collect()
+    }));
+    // The first wins a tie.
+    found.sort_by_key(|candidate| candidate.all_namespaces);
+    found
 }
 
 /// Returns the mTLS mode. A policy that requires mTLS beats port overrides, which beat workload

@@ -102,7 +102,55 @@ async fn strict_mtls(cluster: &Kubernetes, check: &Checker) -> anyhow::Result<()
     check.warns("plain-text-taken", &words).await?;
     set(json!([{"namespace": "shop", "ports": [9090], "mode": "Permissive"}])).await?;
     let report = check.passes("scrape-ports-open").await?;
-    report.expect("plain-text-taken", "ok", &[])
+    report.expect("plain-text-taken", "ok", &[])?;
+    mesh_wide_scrapes(cluster, check).await
+}
+
+/// Follows the check's advice for a Prometheus without a sidecar, under default deny.
+async fn mesh_wide_scrapes(cluster: &Kubernetes, check: &Checker) -> anyhow::Result<()> {
+    let mut prometheus = pod(json!({}));
+    prometheus["metadata"]["labels"] = json!({"app": "prometheus"});
+    apply(cluster, POD, "default/prometheus", prometheus).await?;
+    kubectl(
+        cluster,
+        "wait --for=condition=Ready pod/prometheus --timeout=200s",
+    )
+    .await?;
+    let set = async |default: &str, overrides: Value| {
+        let mtls = json!({"mode": "Strict", "overrides": overrides});
+        let settings = json!({"spec": {"mtls": mtls, "defaultAuthorization": default}});
+        apply(
+            cluster,
+            ("maille.dev/v1alpha1", "MeshSettings"),
+            "default",
+            settings,
+        )
+        .await
+    };
+    let everywhere = json!([{"allNamespaces": true, "ports": [9090], "mode": "Permissive"}]);
+    set("Deny", everywhere.clone()).await?;
+    check
+        .warns("scrape-ports-open", &["shop/api (port 9090"])
+        .await?;
+
+    let rule = json!({"from": [{"networks": ["0.0.0.0/0"]}], "to": [{"paths": ["/metrics"]}]});
+    let selector = json!({"matchLabels": {"scraped": "yes"}});
+    let policy = json!({"spec": {"namespaceSelector": selector, "rules": [rule]}});
+    let kind = ("maille.dev/v1alpha1", "AuthorizationPolicy");
+    apply(cluster, kind, "maille-system/scrape", policy).await?;
+    check
+        .warns("scrape-ports-open", &["shop/api (port 9090"])
+        .await?;
+    kubectl(cluster, "label namespace shop scraped=yes").await?;
+    check.passes("scrape-ports-open").await?;
+
+    kubectl(cluster, "delete pod prometheus --now").await?;
+    kubectl(
+        cluster,
+        "-n maille-system delete authorizationpolicy scrape",
+    )
+    .await?;
+    set("Allow", everywhere).await
 }
 
 /// Needs the pod of `strict_mtls`, whose port 9090 accepts plaintext.

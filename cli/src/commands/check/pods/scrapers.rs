@@ -1,4 +1,6 @@
-//! Finds the ports that Prometheus scrapes and strict mTLS closes.
+//! Finds the ports that Prometheus scrapes and the mesh closes.
+
+mod prediction;
 
 use std::collections::BTreeSet;
 
@@ -22,6 +24,20 @@ const ID: CheckId = CheckId::ScrapePortsOpen;
 const MONITORING: &str = "/apis/monitoring.coreos.com/v1";
 /// The sidecar's own metrics port, which accepts plaintext in every mode.
 const SIDECAR_METRICS_PORT: u32 = ports::PROXY_METRICS as u32;
+
+/// What Prometheus requests from a pod.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ScrapeTarget {
+    port: u32,
+    path: String,
+}
+
+impl ScrapeTarget {
+    fn new(port: u32, path: Option<&str>) -> Self {
+        let path = path.unwrap_or("/metrics").to_owned();
+        Self { port, path }
+    }
+}
 
 /// The objects that declare scrape targets, besides the pods themselves.
 #[derive(Default)]
@@ -47,11 +63,6 @@ pub(super) async fn finding(
     meshed: &[&Pod],
     only: Option<&str>,
 ) -> Outcome<Finding> {
-    match strict_ports(cluster, &[], &[]).await {
-        Ok(strict) if strict.any_strict => {}
-        Ok(_) => return Ok(evaluate(&[])),
-        Err(status) => return Ok(Finding::from_status(ID, &status)),
-    }
     // A monitor may select targets in other namespaces, so only a cluster-wide list is complete.
     let pod_monitors = kubernetes.list(&format!("{MONITORING}/podmonitors")).await;
     let service_monitors = format!("{MONITORING}/servicemonitors");
@@ -63,21 +74,34 @@ pub(super) async fn finding(
         service_monitors: service_monitors.unwrap_or_default(),
     };
     let services = sources.service_selectors();
-    let mut scraped = Vec::new();
+    let mut targets = Vec::new();
     for pod in meshed {
-        let ports = scraped_ports(pod, &sources, &services).into_iter();
-        let ports = ports.filter(|port| *port != SIDECAR_METRICS_PORT && !is_skipped(pod, *port));
-        scraped.extend(ports.map(|port| api::NamedPort {
-            namespace: pod.namespace().to_owned(),
-            name: pod.name().to_owned(),
-            port,
-        }));
+        let mut found = scrape_targets(pod, &sources, &services);
+        found.retain(|it| it.port != SIDECAR_METRICS_PORT && !is_skipped(pod, it.port));
+        targets.extend(found.into_iter().map(|target| (*pod, target)));
     }
     let gap = is_partial.then_some("cannot list PodMonitors and ServiceMonitors");
-    Ok(match strict_ports(cluster, &[], &scraped).await {
-        Ok(strict) => evaluate(&strict.workload_ports).unknown_if(gap),
-        Err(status) => Finding::from_status(ID, &status),
-    })
+    if !targets.is_empty() {
+        let scrapers = prediction::find_scrapers(kubernetes).await;
+        if !scrapers.is_empty() {
+            let predicted = prediction::finding(cluster, &scrapers, &targets).await?;
+            return Ok(predicted.unknown_if(gap));
+        }
+    }
+
+    // Only strict mTLS is certain to stop a scraper that is not known.
+    let ports = targets.iter().map(|(pod, target)| api::NamedPort {
+        namespace: pod.namespace().to_owned(),
+        name: pod.name().to_owned(),
+        port: target.port,
+    });
+    Ok(
+        match strict_ports(cluster, &[], &Vec::from_iter(ports)).await {
+            Ok(strict) if strict.any_strict => evaluate(&strict.workload_ports).unknown_if(gap),
+            Ok(_) => evaluate(&[]),
+            Err(status) => Finding::from_status(ID, &status),
+        },
+    )
 }
 
 fn evaluate(closed: &[api::NamedPort]) -> Finding {
@@ -89,29 +113,30 @@ fn evaluate(closed: &[api::NamedPort]) -> Finding {
         "strict mTLS closes no port that is marked for scraping",
         "strict mTLS rejects scrapes from a Prometheus without a sidecar; inject one, or add an \
          override to `spec.mtls.overrides` in MeshSettings: `{namespace: NAMESPACE, ports: [PORT], \
-         mode: Permissive}`, and leave the port out of any `RequireMTLS` policy (see \
-         docs/guides/strict-mtls.md)",
+         mode: Permissive}`, and leave the port out of any `RequireMTLS` policy; under default \
+         deny, also allow the scrapes (see docs/guides/mesh-wide-policies.md)",
     )
     .or_warning()
 }
 
-fn scraped_ports(
+fn scrape_targets(
     pod: &Pod,
     sources: &ScrapeSources,
     services: &PodSelectors<'_, Service>,
-) -> BTreeSet<u32> {
+) -> BTreeSet<ScrapeTarget> {
     let declared = pod::app_containers(pod).flat_map(pod::declared_ports);
-    let mut ports = BTreeSet::from_iter(annotated_ports(pod, declared));
+    let mut ports = BTreeSet::from_iter(annotated_targets(pod, declared));
     for monitor in monitors_of(pod, &sources.pod_monitors) {
         for endpoint in monitor["spec"]["podMetricsEndpoints"].items() {
             let fields = ["port", "portNumber", "targetPort"].into_iter();
-            ports.extend(fields.filter_map(|field| resolve(pod, &endpoint[field])));
+            let found = fields.filter_map(|field| resolve(pod, &endpoint[field]));
+            ports.extend(found.map(|port| ScrapeTarget::new(port, endpoint["path"].as_str())));
         }
     }
     let labels = pod.metadata.labels.clone().unwrap_or_default();
     for service in services.matching(pod.namespace(), &labels) {
         let target = |port: &ServicePort| pod::resolve_port(pod, port.target_port.as_ref()?);
-        ports.extend(annotated_ports(
+        ports.extend(annotated_targets(
             service,
             service::ports(service).filter_map(target),
         ));
@@ -119,10 +144,11 @@ fn scraped_ports(
             for endpoint in monitor["spec"]["endpoints"].items() {
                 let name = endpoint["port"].as_str();
                 let is_named = |port: &&ServicePort| name.is_some() && port.name.as_deref() == name;
-                ports.extend(match service::ports(service).find(is_named) {
+                let found = match service::ports(service).find(is_named) {
                     Some(port) => target(port),
                     None => resolve(pod, &endpoint["targetPort"]),
-                });
+                };
+                ports.extend(found.map(|port| ScrapeTarget::new(port, endpoint["path"].as_str())));
             }
         }
     }
@@ -130,13 +156,17 @@ fn scraped_ports(
 }
 
 /// Applies the `prometheus.io` annotations. Without a port, all `declared` ports are scraped.
-fn annotated_ports(object: &impl ObjectExt, declared: impl Iterator<Item = u32>) -> Vec<u32> {
+fn annotated_targets(
+    object: &impl ObjectExt,
+    declared: impl Iterator<Item = u32>,
+) -> Vec<ScrapeTarget> {
     if object.annotation("prometheus.io/scrape") != Some("true") {
         return Vec::new();
     }
+    let target = |port| ScrapeTarget::new(port, object.annotation("prometheus.io/path"));
     match object.annotation("prometheus.io/port") {
-        Some(port) => port.parse::<u32>().into_iter().collect(),
-        None => declared.collect(),
+        Some(port) => port.parse::<u32>().into_iter().map(target).collect(),
+        None => declared.map(target).collect(),
     }
 }
 

@@ -4,8 +4,9 @@ use xds_api::gateway::SUBJECT_ATTRIBUTES;
 
 use super::{ObjectValidator, items};
 use crate::kinds::authorization_policy::{CertificateCondition, HeaderCondition};
+use crate::kinds::mesh_settings::SETTINGS_NAMESPACE;
 use crate::kinds::policy_target::TargetKind;
-use crate::kinds::{Action, AuthorizationPolicySpec, StringFormat, is_default};
+use crate::kinds::{Action, AuthorizationPolicySpec, Object, StringFormat, is_default};
 
 /// Headers that proxies remove or rewrite, so that a rule would not see what the application does.
 const REWRITTEN_HEADERS: [&str; 9] = [
@@ -84,6 +85,61 @@ pub(super) fn check(spec: &AuthorizationPolicySpec, validator: &mut ObjectValida
     }
 }
 
+/// Checks a policy that has a `namespaceSelector`.
+pub(super) fn check_mesh_wide(
+    policy: &Object<AuthorizationPolicySpec>,
+    validator: &mut ObjectValidator<'_>,
+) {
+    let spec = &policy.spec;
+    let Some(selector) = &spec.namespace_selector else {
+        return;
+    };
+    if policy.metadata.namespace != SETTINGS_NAMESPACE {
+        let message = format!(
+            "only a policy in {SETTINGS_NAMESPACE} can select namespaces; move it there, or remove this field"
+        );
+        validator.error("spec.namespaceSelector", message);
+    }
+    for (at, requirement) in items(
+        "spec.namespaceSelector",
+        "matchExpressions",
+        &selector.match_expressions,
+    ) {
+        let has_values = !requirement.values.is_empty();
+        if !matches!(
+            (requirement.operator.as_str(), has_values),
+            ("In" | "NotIn", true) | ("Exists" | "DoesNotExist", false)
+        ) {
+            validator.error(
+                at,
+                "use `In` or `NotIn` with `values`, or `Exists` or `DoesNotExist` without",
+            );
+        }
+    }
+    let is_allow = spec.action == Action::Allow;
+    for (field, is_unsupported) in [
+        ("targetRef", spec.target_ref.is_some()),
+        ("routedBackends", spec.routed_backends.is_some()),
+        ("fallback", spec.fallback),
+    ] {
+        if is_unsupported {
+            validator.error(
+                format!("spec.{field}"),
+                "cannot be combined with `namespaceSelector`; remove one of them",
+            );
+        }
+    }
+    if spec.action == Action::RequireMtls {
+        validator.error(
+            "spec.action",
+            "to require mTLS in many namespaces, use `mtls` in MeshSettings",
+        );
+    } else if is_allow && (spec.audit || spec.rules.is_empty()) {
+        let message = "a mesh-wide Allow only adds access, so it needs rules and has no audit mode; to close ports, use `defaultAuthorization` in MeshSettings";
+        validator.error("spec", message);
+    }
+}
+
 /// Reports the fields that do not suit the action.
 fn check_action(spec: &AuthorizationPolicySpec, validator: &mut ObjectValidator<'_>) {
     if spec.fallback && (spec.action != Action::Allow || spec.target_ref.is_some()) {
@@ -96,7 +152,7 @@ fn check_action(spec: &AuthorizationPolicySpec, validator: &mut ObjectValidator<
             let message = "a Deny policy without rules denies nothing; add a rule (`{}` matches everything), or delete the policy";
             validator.error("spec", message);
         }
-        (Action::Allow, true) if !spec.audit && !spec.fallback => {
+        (Action::Allow, true) if !spec.audit && !spec.fallback && !spec.is_mesh_wide() => {
             let selected = if spec.ports.is_empty() {
                 "workloads"
             } else {

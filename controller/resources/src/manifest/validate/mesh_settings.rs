@@ -16,6 +16,16 @@ const MAX_DNS_TTL: Duration = Duration::from_secs(3600);
 pub(super) fn check(spec: &MeshSettingsSpec, validator: &mut ObjectValidator<'_>) {
     vip_range(&spec.vip_range, validator);
     super::jwt_policy::check_settings(&spec.jwt, validator);
+    for (at, item) in items("spec.mtls", "overrides", &spec.mtls.overrides) {
+        if item.all_namespaces != item.namespace.is_empty() {
+            validator.error(at, "set either `namespace` or `allNamespaces: true`");
+        } else if item.all_namespaces && item.ports.is_empty() {
+            validator.error(
+                at,
+                "`allNamespaces` needs `ports`; for all ports, set `spec.mtls.mode`",
+            );
+        }
+    }
     let scopes = items("spec.mtls", "overrides", &spec.mtls.overrides).map(|(at, item)| {
         let mut ports = item.ports.clone();
         ports.sort_unstable();

@@ -65,6 +65,7 @@ impl<'a> WorkloadRules<'a> {
             })
         });
         let mut policies: Vec<AppliedPolicy<'a>> = applied.collect();
+        policies.extend(mesh_wide_policies(mesh, workload));
         policies.sort_by_key(|policy| policy.spec.action != Action::Deny);
         let settings = mesh.settings().map(|entry| &entry.object.spec);
         let default = settings.and_then(|settings| settings.default_authorization);
@@ -139,7 +140,12 @@ impl<'a> WorkloadRules<'a> {
         let denied = self.unenforceable.iter();
         let denied = denied.filter(|(number, _)| Some(*number) == port);
         rules.extend(denied.map(|(_, rule)| rule.clone()));
+        // On an open port, an Allow rule would add nothing.
+        let needs_allow = || self.denies_by_default(port) || !self.audited_by(port).is_empty();
         for policy in self.applied_policies(port) {
+            if policy.spec.is_mesh_wide() && policy.spec.action == Action::Allow && !needs_allow() {
+                continue;
+            }
             for rule in &policy.spec.rules {
                 rules.extend(policy.expand(self.mesh, rule, port));
             }
@@ -178,9 +184,10 @@ impl<'a> WorkloadRules<'a> {
         }
     }
 
+    /// Returns the policies that close a port to the clients that they do not allow.
     fn allow_policies(&self, port: Option<u16>) -> impl Iterator<Item = &AppliedPolicy<'a>> {
         let applied = self.applied_policies(port);
-        applied.filter(|policy| policy.spec.action == Action::Allow)
+        applied.filter(|policy| policy.spec.action == Action::Allow && !policy.spec.is_mesh_wide())
     }
 
     /// Returns the policies that cover a port, without the fallbacks that others replace there.
@@ -249,6 +256,23 @@ impl AppliedPolicy<'_> {
             })
             .collect()
     }
+}
+
+fn mesh_wide_policies<'a>(
+    mesh: &'a Mesh,
+    workload: &Name,
+) -> impl Iterator<Item = AppliedPolicy<'a>> {
+    let selecting = mesh.mesh_wide_policies();
+    let selecting = selecting.filter(|(_, spec)| mesh.is_under_mesh_wide(spec, workload));
+    selecting.map(|(name, spec)| AppliedPolicy {
+        name: name.to_string(),
+        spec,
+        scope: if spec.ports.is_empty() {
+            PortScope::All
+        } else {
+            PortScope::Ports(mesh.listed_ports(spec.selection(), workload))
+        },
+    })
 }
 
 /// Returns, by port, the rules of the former `Allow` policies whose open traffic may finish.

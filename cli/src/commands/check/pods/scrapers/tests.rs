@@ -26,8 +26,8 @@ fn check(annotations: Value, sources: ScrapeSources, expected: &[u32]) {
     let pod =
         json!({"metadata": metadata(annotations), "spec": {"containers": [{"ports": ports}]}});
     let services = sources.service_selectors();
-    let found = Vec::from_iter(scraped_ports(&typed(&pod), &sources, &services));
-    assert_eq!(found, expected);
+    let found = scrape_targets(&typed(&pod), &sources, &services);
+    assert_eq!(Vec::from_iter(found.iter().map(|it| it.port)), expected);
 }
 
 #[test]
