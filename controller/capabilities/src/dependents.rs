@@ -319,6 +319,7 @@ impl Dependents {
                 Kind::ALL.into_iter().filter(|kind| kind.is_gateway_kind()),
             );
             self.add_kinds(mesh, READING_KINDS);
+            self.add_kinds(mesh, [Kind::ExternalService]);
             self.objects.extend(mesh.gateway_routes().cloned());
         } else if !edited_routes.is_empty() {
             self.objects.extend(

@@ -222,6 +222,11 @@ pub(super) fn egress(object: &AnyObject) -> Option<String> {
     egress_modes(object).or_else(|| kind(object, Kind::ExternalService))
 }
 
+pub(super) fn egress_gateway(object: &AnyObject) -> Option<String> {
+    let is_set = matches!(object, AnyObject::ExternalService(it) if it.spec.gateway.is_some());
+    is_set.then(|| "spec.gateway".to_owned())
+}
+
 pub(super) fn egress_modes(object: &AnyObject) -> Option<String> {
     let AnyObject::MeshSettings(settings) = object else {
         return None;

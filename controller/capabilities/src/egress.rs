@@ -1,4 +1,4 @@
-//! Detection of external services whose traffic may leave without the encryption that was meant.
+//! Detection of external services whose traffic cannot leave, or leaves in another way than meant.
 
 use std::net::IpAddr;
 
@@ -19,15 +19,19 @@ pub(super) fn duplicate_host(mesh: &Mesh, object: &AnyObject) -> Option<(String,
     others.find_map(|other| {
         let port = other.port.port;
         let is_rival = *other.name != name && spec.ports.iter().any(|it| it.port == port);
-        // A namespace may override a shared service on purpose, but not drop its TLS.
-        let matters = other.name.namespace == name.namespace || {
+        // A namespace may override a shared service on purpose, but not drop its TLS or gateway.
+        let skips_gateway = other.gateway().is_some() && other.gateway() != spec.gateway(&name);
+        let matters = other.name.namespace == name.namespace || skips_gateway || {
             let own = mesh.external_target(&service_name(&name), port);
             mesh.tls_policy(other).is_some() && own.is_some_and(|it| mesh.tls_policy(it).is_none())
         };
         let mut hosts = spec.hosts.iter();
-        let host = hosts.find(|host| is_rival && matters && other.spec.hosts.contains(host))?;
+        let is_shared = |host: &String| {
+            other.spec.hosts.contains(host) || (skips_gateway && other.spec.covers(host))
+        };
+        let host = hosts.find(|host| is_rival && matters && is_shared(host))?;
         let text = format!(
-            "ExternalService {} also lists {host}:{port}, and the routes and TLS policy of only one apply; list it once",
+            "ExternalService {} also lists {host}:{port}, and the routes, TLS policy and gateway of only one apply; list it once",
             other.name
         );
         Some(("spec.hosts".to_owned(), text))
@@ -53,6 +57,24 @@ pub(super) fn meshed_network(mesh: &Mesh, object: &AnyObject) -> Option<(String,
         );
         Some((format!("spec.networks[{index}]"), text))
     })
+}
+
+/// Returns the field path and a warning if a service's gateway serves none of its clients.
+pub(super) fn unusable_gateway(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
+    let AnyObject::ExternalService(service) = object else {
+        return None;
+    };
+    let name = name_of(object);
+    let gateway = service.spec.gateway(&name)?;
+    let problem = match mesh.egress_admission(&gateway, &name) {
+        Ok(admitted) if !admitted.is_empty() => return None,
+        Ok(_) => format!(
+            "Gateway {gateway} admits none of its clients; add their namespace to the egress listener's `allowedRoutes`"
+        ),
+        Err(problem) => problem,
+    };
+    let text = format!("all traffic to the service fails, because {problem}");
+    Some(("spec.gateway".to_owned(), text))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use controller_model::{AnyObject, Kind, Mesh, Name};
 pub(super) use affected::is_server;
 use affected::{
     checks_networks_on_opaque_port, denied_targets, has_different_checks, has_unfollowed_routes,
-    has_wildcard, is_behind_tcp_route, is_http1_server, tls_targets,
+    has_wildcard, is_behind_tcp_route, is_external_client, is_http1_server, tls_targets,
 };
 
 /// A row of the table.
@@ -220,6 +220,22 @@ pub(super) static GAP_RULES: &[GapRule] = &[
                 has_wildcard(target) || (is_tcp && !target.spec.hosts.is_empty())
             })
         },
+    },
+    GapRule {
+        label: "`ExternalService.gateway`",
+        clients: &[OldProxy, OldEnvoy, Envoy],
+        denies: true,
+        consequence: "cannot use an egress gateway, so their traffic to these hosts fails",
+        detect: detect::egress_gateway,
+        affects: is_external_client,
+    },
+    GapRule {
+        label: "`ExternalService.gateway`",
+        clients: &[Grpc],
+        denies: false,
+        consequence: "connect to these hosts directly, and so bypass the gateway",
+        detect: detect::egress_gateway,
+        affects: is_external_client,
     },
     GapRule {
         label: "`BackendTLSPolicy` for an `ExternalService` with wildcard hosts",

@@ -187,6 +187,7 @@ impl<'a> Audience<'a> {
         found.extend(jwt::shared_verification(mesh, object));
         found.extend(auth::sign_in_loop(mesh, object));
         found.extend(egress::duplicate_host(mesh, object));
+        found.extend(egress::unusable_gateway(mesh, object));
         // On Kubernetes, another controller may serve the Gateway.
         if !mesh.is_k8s_namespace(&object.metadata().namespace) {
             found.extend(gateways::unserved(mesh, object));

@@ -426,6 +426,13 @@ features! {
         grpc: Ignored("the application connects directly, and calls that a route sends to an ExternalService fail"),
         detect: |object| detect::kind(object, Kind::ExternalService),
     }
+    EgressGateway {
+        label: "`ExternalService`: `gateway`",
+        envoy: Partial(
+            "all traffic to the hosts fails; on a `tcp` port, so does that to unlisted servers",
+        ),
+        grpc: Ignored("the application connects directly, and so bypasses the gateway"),
+    }
     ExternalBackends {
         label: "a route from a Service to an `ExternalService` of the same namespace",
         envoy: Partial(

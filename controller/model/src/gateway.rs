@@ -8,6 +8,7 @@ mod certificates;
 mod class;
 mod conflicts;
 mod detached;
+mod egress;
 mod index;
 mod isolation;
 mod listeners;
@@ -29,6 +30,7 @@ use super::{
 };
 pub use class::class_conditions;
 pub use detached::Guard;
+pub use egress::AdmittedNamespaces;
 pub(super) use index::GatewayIndex;
 pub use policies::{GatewayPolicies, Restriction, listener_policies, rule_policies};
 pub use resolution::{allows_listener_set, resolve};
@@ -112,6 +114,8 @@ pub enum ListenerProtocol {
     Tcp,
     /// The mTLS of peered meshes, which is passed through to exported endpoints.
     Peering,
+    /// The traffic of this mesh's workloads to external services. It arrives on the mesh port.
+    Egress,
 }
 
 /// The status of a ListenerSet.

@@ -10,6 +10,7 @@ mod access;
 mod differences;
 mod connection_auth;
 mod server;
+mod egress_gateway;
 mod backend;
 mod settings;
 mod route;
@@ -59,6 +60,8 @@ struct Walk<'a, 'm> {
     claims: Option<Map<String, Value>>,
     assumed_valid: Verifications,
     lists_differences: bool,
+    /// The host that the client asks for.
+    host: String,
     trace: Trace,
 }
 
@@ -95,6 +98,7 @@ pub(crate) fn run(
         claims: probe.claims.take(),
         assumed_valid: probe.assumed_valid.clone(),
         lists_differences: probe.lists_differences,
+        host: probe.host.to_string(),
         trace: Trace::default(),
     };
     let branch = Branch::new(probe.head.clone(), probe.unknowns.clone());

@@ -8,6 +8,7 @@ use controller_capabilities::{
     Audience, new_exports, newly_closed_exports, resumed_roots, weakened_settings,
 };
 use controller_model::kinds::authorization_policy::MATCHES_EVERY_CLIENT;
+use controller_model::kinds::mesh_settings::SETTINGS_NAMESPACE;
 use controller_model::kinds::workload::PLAINTEXT_FALLBACK_LABEL;
 use controller_model::policies::protective::is_protective;
 use controller_model::policies::server_policy::ServerPolicy;
@@ -26,6 +27,7 @@ pub(crate) fn find(change: &Change<'_>) -> Vec<Finding> {
         opened.extend(resumed_roots(change.meshes(), object));
         opened.extend(emptied_sources(change.before, object));
         opened.extend(ended_enforcement(change, object));
+        opened.extend(unredirected_egress(change, object));
         let mut closed = newly_closed_exports(change.meshes(), object);
         closed.extend(unused_addresses(change.after, object));
         closed.extend(opaque::warning(change.after, &servers, object));
@@ -68,6 +70,25 @@ fn unused_addresses(after: &Mesh, object: &AnyObject) -> Option<Problem> {
         );
         ("spec.addresses".to_owned(), text)
     })
+}
+
+/// Finds a new egress gateway that applies to hosts. Only their proxies know whether they see the
+/// traffic, and `maille check` asks them.
+fn unredirected_egress(change: &Change<'_>, object: &AnyObject) -> Option<Problem> {
+    let AnyObject::ExternalService(service) = object else {
+        return None;
+    };
+    service.spec.gateway.as_ref()?;
+    let name = object.key().name;
+    let old = change.before.external_services().get(&name);
+    if old.is_some_and(|entry| entry.object.spec.gateway.is_some()) {
+        return None;
+    }
+    let is_shared = name.namespace == SETTINGS_NAMESPACE;
+    let mut all = change.after.instances().values().map(|it| &it.instance);
+    all.find(|it| it.source.is_none() && (is_shared || it.name.namespace == name.namespace))?;
+    let text = "a host's traffic bypasses the gateway unless its init.conf has `--outbound-networks 0.0.0.0/0,::/0`; `maille check` names the hosts that lack it";
+    Some(("spec.gateway".to_owned(), text.to_owned()))
 }
 
 /// Finds a rule that has lost its last client. kubectl drops a `from:` without entries, so only the

@@ -60,6 +60,7 @@ pub(super) fn list(
     // A host that redirects its egress may have told only a silent controller.
     if streams.silent_controllers.is_empty() {
         gaps.extend(hosts.egress_gap());
+        gaps.extend(hosts.gateway_gaps());
     }
     gaps.sort_by_key(|gap| !gap.denies);
     gaps.truncate(MAX_LISTED);

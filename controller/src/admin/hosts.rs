@@ -156,6 +156,31 @@ impl<'a> Hosts<'a> {
         })
     }
 
+    /// Describes the hosts whose traffic to an external service bypasses its gateway.
+    pub(super) fn gateway_gaps(&self) -> Vec<api::EnforcementGap> {
+        let mut bypassing = BTreeMap::<&Name, Vec<String>>::new();
+        for host in self.hosts.iter().filter(|host| host.has_open_egress()) {
+            let name = &host.instance.name;
+            let mut targets = self.mesh.external_targets(&name.namespace);
+            targets.dedup_by_key(|target| target.name);
+            for target in targets.iter().filter(|it| it.gateway().is_some()) {
+                bypassing.entry(target.name).or_default().push(name.to_string());
+            }
+        }
+        let gaps = bypassing.into_iter().filter_map(|(service, found)| {
+            let hosts = name_first(&found)?;
+            Some(api::EnforcementGap {
+                object: ObjectKey::new(Kind::ExternalService, service.clone()).to_string(),
+                denies: false,
+                message: format!(
+                    "spec.gateway: the hosts {hosts} do not redirect their egress, and so bypass \
+                     the gateway; add `--outbound-networks 0.0.0.0/0,::/0` to init.conf"
+                ),
+            })
+        });
+        gaps.collect()
+    }
+
     /// Adds the hosts whose traffic changes at finalization.
     pub(super) fn add_changes(&self, found: &mut api::FinalizationChanges) {
         let hosts = self.loopback_changes();

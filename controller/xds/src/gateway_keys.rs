@@ -162,12 +162,13 @@ fn trace_headers(mesh: &Mesh) -> Option<Certificate> {
     Some(Certificate { name, secret })
 }
 
-/// Returns the client certificates of the external services that apply to a client's namespace, or
-/// that a route of its Gateway uses.
+/// Returns the client certificates of the external services to which a client connects itself:
+/// those of its namespace, and those that its Gateway routes to or serves.
 fn client_certificates(mesh: &Mesh, client: &ClientIdentity) -> Vec<Certificate> {
     let namespace = &client.workload.namespace;
     let mut targets = mesh.external_targets(namespace);
-    if let Some(gateway) = served_gateway(mesh, namespace, &client.identity) {
+    let served = served_gateway(mesh, namespace, &client.identity);
+    if let Some(gateway) = served {
         let resolved = resolve(mesh, gateway);
         for (name, entry) in mesh.external_services() {
             let (service, spec) = (service_name(name), &entry.object.spec);
@@ -185,6 +186,14 @@ fn client_certificates(mesh: &Mesh, client: &ClientIdentity) -> Vec<Certificate>
                 );
             }
         }
+    }
+    // Only an egress gateway gets the keys of the services that name it.
+    targets.retain(|target| target.gateway().is_none());
+    if let Some(gateway) = served {
+        targets.extend(mesh.egress_targets(gateway).into_iter().filter(|target| {
+            let admitted = mesh.egress_admission(gateway, target.name);
+            admitted.is_ok_and(|namespaces| !namespaces.is_empty())
+        }));
     }
     let policies = targets.into_iter().filter_map(|it| mesh.tls_policy(it));
     policies

@@ -9,6 +9,7 @@ mod application_port;
 mod authorize;
 mod demux;
 mod connection;
+mod egress;
 mod interop;
 mod kubelet;
 mod mesh;
@@ -163,6 +164,7 @@ pub struct Inbound {
     settings: InboundSettings,
     applications: ClientCache,
     authenticator: Authenticator,
+    egress: egress::EgressClients,
 }
 
 impl Inbound {
@@ -173,6 +175,7 @@ impl Inbound {
         Arc::new(Self {
             authenticator: Authenticator::new(shared.clone(), client),
             applications: ClientCache::new(CONNECT_TIMEOUT, shared.limits, shared.tasks.clone()),
+            egress: egress::EgressClients::default(),
             shared,
             settings,
         })

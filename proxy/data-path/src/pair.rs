@@ -470,6 +470,7 @@ pub(crate) fn client_snapshot(
         outlier: None,
         limits: ClusterLimits::default(),
         closes_connections: false,
+        egress_gateway: None,
         opaque_needs_healthy: false,
     };
     let routes = Routes {

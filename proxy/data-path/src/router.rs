@@ -28,6 +28,7 @@ mod tests;
 pub(crate) use connect::UpstreamConnection;
 pub(crate) use destination::{BoundBackends, Destination};
 pub(crate) use endpoint::OpaqueError;
+pub(crate) use external::{ExternalClient, ExternalUser};
 pub(crate) use request::RecordedRequest;
 
 use crate::shared::WorkerContext;

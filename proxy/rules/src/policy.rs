@@ -11,6 +11,7 @@ pub use certificate::CertificateNames;
 use crate::jwt::Claims;
 use crate::matcher::RequestPath;
 use crate::snapshot::{AuthCheck, InboundPort, MtlsMode, Rule, RuleAction};
+use headers::Interpretations;
 use http::HeaderMap;
 use http::request::Parts;
 use http::uri::Authority;
@@ -194,6 +195,22 @@ pub fn may_drain(
     let mut rules = port.draining_rules.iter();
     matches!(verdict, Verdict::Deny(Denial::NotAllowed))
         && rules.any(|rule| allows(rule, client, request.as_ref()))
+}
+
+/// Returns the policy for an opaque connection whose host is known, because the proxy itself
+/// connects to it. Conditions on hosts are then decided, and need no request.
+pub fn for_host(port: &InboundPort, host: &str) -> InboundPort {
+    let is_in = |list: &[Arc<str>]| {
+        headers::matches_host(Some(host), &HeaderMap::new(), list, Interpretations::All)
+    };
+    let mut port = port.clone();
+    port.default_deny |= port.rules.iter().any(|rule| rule.action == RuleAction::Allow);
+    port.rules.retain_mut(|rule| {
+        let hosts = std::mem::take(&mut rule.conditions.hosts);
+        let not_hosts = std::mem::take(&mut rule.conditions.not_hosts);
+        (hosts.is_empty() || is_in(&hosts)) && !is_in(&not_hosts)
+    });
+    port
 }
 
 /// Returns whether one rule matches, as [`authorize`] evaluates a rule of its action.

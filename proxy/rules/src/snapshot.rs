@@ -23,14 +23,14 @@ pub use cluster::{
     MeshAddress, MeshProtocol, OutlierConfig, RemoteRoute, RetryBudget,
 };
 pub use egress::{
-    EXTERNAL_SUFFIX, EgressMode, EgressPolicy, ExternalCluster, HostSource, OriginationCertificate,
+    EXTERNAL_SUFFIX, EgressGateway, EgressMode, EgressPolicy, ExternalCluster, HostSource, OriginationCertificate,
     TlsOrigination, normalize_host,
 };
 pub(crate) use egress::{ExternalPort, HostPatterns};
 pub use fault::{Faults, InjectedFailure};
 pub use gateway::{
     AcmeChallenge, CertificateHeaders, ClientLimit, ClientValidation, Compression, ConnectionRoute,
-    ContentCoding, CorsHeaders, ErrorPages, FixedResponse, Gateway, GatewayCertificate,
+    ContentCoding, CorsHeaders, EgressService, ErrorPages, FixedResponse, Gateway, GatewayCertificate,
     GatewayEdge, GatewayListener, GatewayPolicy, GatewayPort, GatewaySnapshot, GroupRewrite,
     HttpPolicy, ListenerProtocol, RuleScope, Shard, VirtualHost, specificity,
 };

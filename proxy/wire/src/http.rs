@@ -17,6 +17,7 @@ mod host;
 mod interim;
 mod large_heads;
 mod connection_auth;
+mod stream_target;
 mod mesh;
 mod serve;
 mod upgrade;
@@ -49,6 +50,7 @@ pub use interim::Interim;
 pub use large_heads::HeadReservation;
 pub use mesh::{Recipient, StreamInfo, StreamKind, restore_request};
 pub use serve::{send_final_response, serve_http2, serve_request};
+pub use stream_target::{EgressTarget, StreamTarget};
 pub use upgrade::Upgrade;
 
 /// A request on its way through the proxy. Each `async fn` that takes a value reserves space for it

@@ -58,7 +58,7 @@ use std::time::Duration;
 
 /// The prefix of all proxy-to-proxy headers.
 const HEADER_PREFIX: &str = "maille-";
-/// The target port.
+/// The target port, or an external service. See [`crate::http::StreamTarget`].
 pub const PORT: HeaderName = HeaderName::from_static("maille-port");
 /// The protocol that the stream carries.
 pub const FORM: HeaderName = HeaderName::from_static("maille-form");

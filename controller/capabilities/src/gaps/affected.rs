@@ -6,6 +6,7 @@ use crate::auth::routes::routed_authorizer;
 use crate::gateways::name_of;
 use controller_model::kinds::authorization_policy::AuthorizationRule;
 use controller_model::kinds::external_service::EgressMode;
+use controller_model::kinds::mesh_settings::SETTINGS_NAMESPACE;
 use controller_model::kinds::policy_target::{PolicyTarget, TargetKind};
 use controller_model::policies::egress::ExternalTarget;
 use controller_model::{AnyObject, Kind, Mesh, Name, ObjectKey, Protocol, in_namespace};
@@ -147,6 +148,11 @@ pub(super) fn denied_targets<'a>(
     let (name, is_settings) = (name_of(object), object.kind() == Kind::MeshSettings);
     let targets = mesh.external_targets(&workload.namespace).into_iter();
     targets.filter(move |target| is_denied && (is_settings || *target.name == name))
+}
+
+/// Returns whether an `ExternalService` applies to a workload.
+pub(super) fn is_external_client(_: &Mesh, object: &AnyObject, workload: &Name) -> bool {
+    [&workload.namespace, SETTINGS_NAMESPACE].contains(&object.metadata().namespace.as_str())
 }
 
 /// Returns the destinations of a workload to which a `BackendTLSPolicy` applies.

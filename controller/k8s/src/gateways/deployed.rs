@@ -29,14 +29,17 @@ pub(crate) struct DeployedGateway {
 
 impl DeployedGateway {
     /// Reads the state from the objects, which are null if they do not exist. `requested` are the
-    /// Gateway's static addresses, and `failure` is the error of applying the objects.
+    /// Gateway's static addresses, or `None` if it needs no address. `failure` is the error of
+    /// applying the objects.
     pub(super) fn read(
         uid: &str,
         service: &Value,
         deployment: &Value,
-        requested: &[IpAddr],
+        requested: Option<&[IpAddr]>,
         failure: Option<String>,
     ) -> Self {
+        let needs_address = requested.is_some();
+        let requested = requested.unwrap_or_default();
         let assigned = assigned_addresses(service);
         let is_assigned = |address: &IpAddr| {
             let mut parsed = assigned
@@ -61,7 +64,7 @@ impl DeployedGateway {
                  add it to the chart value gateways.externalIPRanges"
             );
             Some(("AddressNotUsable", message))
-        } else if addresses.is_empty() {
+        } else if needs_address && addresses.is_empty() {
             let message = "the Gateway has no Service, because no listener is accepted";
             Some(("AddressNotAssigned", message.to_owned()))
         } else {

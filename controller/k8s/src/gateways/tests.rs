@@ -208,7 +208,7 @@ fn programmed_needs_usable_addresses_and_a_ready_pod() {
         });
         let deployment = json!({"status": {"readyReplicas": ready}});
         let requested: Vec<IpAddr> = requested.iter().map(|ip| ip.parse().unwrap()).collect();
-        let read = DeployedGateway::read("u", &service, &deployment, &requested, None);
+        let read = DeployedGateway::read("u", &service, &deployment, Some(&requested), None);
         let addresses = read.addresses.iter();
         let addresses = addresses.map(|address| address["value"].as_str().unwrap());
         let reason = read.problem.as_ref().map(|(reason, _)| *reason);

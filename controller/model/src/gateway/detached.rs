@@ -141,7 +141,7 @@ impl ResolvedListener {
                 route == Kind::TlsRoute
             }
             Some(ListenerProtocol::Tcp) => route == Kind::TcpRoute,
-            Some(ListenerProtocol::Peering) | None => false,
+            Some(ListenerProtocol::Peering | ListenerProtocol::Egress) | None => false,
         }
     }
 }

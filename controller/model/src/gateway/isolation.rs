@@ -46,7 +46,7 @@ impl ResolvedGateway {
             it.hostname != lost.hostname
                 && !matches!(
                     it.protocol,
-                    Some(ListenerProtocol::Tcp | ListenerProtocol::Peering)
+                    Some(ListenerProtocol::Tcp | ListenerProtocol::Peering | ListenerProtocol::Egress)
                 )
         })
     }

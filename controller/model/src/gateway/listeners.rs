@@ -8,7 +8,9 @@ use super::{
     conflicts::PortClaims,
 };
 use crate::apply::replay::OldRule;
+use crate::kinds::external_service::EGRESS_PROTOCOL;
 use crate::kinds::peering::PEERING_PROTOCOL;
+use crate::upgrade::EGRESS_GATEWAY_LEVEL;
 use crate::{
     Kind, Mesh, ObjectKey,
     kinds::{
@@ -119,7 +121,13 @@ impl<'a> ListenerResolver<'a> {
             lacks_certificate: false,
         };
         let is_pod = self.mesh.is_k8s_namespace(&self.gateway.name.namespace);
-        if is_pod && POD_PORTS.contains(&spec.port) {
+        if protocol == Some(ListenerProtocol::Egress) {
+            // The owner of a ListenerSet could otherwise admit any namespace.
+            if owner != self.gateway {
+                let message = "only the Gateway itself can have an egress listener; move it there";
+                draft.rejected = Some(Failure::new("UnsupportedProtocol", message));
+            }
+        } else if is_pod && POD_PORTS.contains(&spec.port) {
             let message = format!("the proxy itself uses port {}; choose another", spec.port);
             draft.rejected = Some(Failure::new("PortUnavailable", message));
         }
@@ -279,6 +287,15 @@ fn protocol(mesh: &Mesh, spec: &Listener) -> Result<ListenerProtocol, Failure> {
             }
             ListenerProtocol::Peering
         }
+        (EGRESS_PROTOCOL, mode) if mesh.level() >= EGRESS_GATEWAY_LEVEL => {
+            if mode.is_some() || !spec.hostname.is_empty() || spec.port != ports::MESH {
+                return unsupported(&format!(
+                    "an egress listener uses the proxy's mesh port; set `port: {}`, and remove `tls` and `hostname`",
+                    ports::MESH
+                ));
+            }
+            ListenerProtocol::Egress
+        }
         ("HTTP", None) => ListenerProtocol::Http,
         ("TCP", None) => ListenerProtocol::Tcp,
         ("HTTPS", _) => ListenerProtocol::Https,
@@ -329,7 +346,7 @@ fn route_kinds(
             &[Kind::HttpRoute, Kind::GrpcRoute]
         }
         Some(ListenerProtocol::Tcp) => &[Kind::TcpRoute],
-        Some(ListenerProtocol::Peering) => &[],
+        Some(ListenerProtocol::Peering | ListenerProtocol::Egress) => &[],
         Some(_) => &[Kind::TlsRoute],
         None => return (Vec::new(), None),
     };

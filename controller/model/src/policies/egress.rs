@@ -31,6 +31,13 @@ pub struct ExternalTarget<'a> {
     pub port: &'a ExternalPort,
 }
 
+impl ExternalTarget<'_> {
+    /// Returns the Gateway through which the traffic leaves.
+    pub fn gateway(&self) -> Option<Name> {
+        self.spec.gateway(self.name)
+    }
+}
+
 impl Mesh {
     /// Returns the egress mode of a namespace's workloads.
     pub fn egress_mode(&self, namespace: &str) -> EgressMode {

@@ -177,7 +177,9 @@ impl Walk<'_, '_> {
         (cluster, cause): (&Cluster, &Cause),
         endpoints: &[&Endpoint],
     ) {
-        if let Some(external) = &cluster.external {
+        if let Some(gateway) = &cluster.egress_gateway {
+            self.leave_through(branch, sender, (cluster, gateway), cause, endpoints);
+        } else if let Some(external) = &cluster.external {
             self.note_support(&mut branch, sender.enforcer(), cause);
             let tls = if external.tls.is_some() {
                 ", with TLS from the proxy"
@@ -286,7 +288,7 @@ fn tls_policy(sender: &Sender, cluster: &Cluster) -> Cause {
 }
 
 fn describe(cluster: &Cluster, all: &Endpoints, eligible: &[&Endpoint]) -> String {
-    if cluster.external.is_some() {
+    if cluster.external.is_some() && cluster.egress_gateway.is_none() {
         return "outside the mesh".to_owned();
     }
     let is_ready = |it: &&Endpoint| it.health == EndpointHealth::Healthy;

@@ -8,6 +8,8 @@ use crate::Name;
 
 /// The API group that every reference to an `ExternalService` must state.
 pub const EXTERNAL_GROUP: &str = "maille.dev";
+/// The protocol of the listener that makes a Gateway an egress gateway.
+pub const EGRESS_PROTOCOL: &str = "maille.dev/egress";
 /// Follows the name of an `ExternalService` wherever it takes the place of a Service. The name of
 /// a Service has no dot, so the two cannot collide.
 pub const EXTERNAL_SUFFIX: &str = ".external";
@@ -31,9 +33,34 @@ pub struct ExternalServiceSpec {
     /// The ports of the servers. At least one is required.
     #[schemars(length(min = 1))]
     pub ports: Vec<ExternalPort>,
+    /// The Gateway through which the traffic to `hosts` leaves. It needs a listener with the
+    /// protocol `maille.dev/egress`. Default: each sidecar connects to the hosts itself.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub gateway: Option<EgressGatewayRef>,
+}
+
+/// A reference to an egress gateway.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
+pub struct EgressGatewayRef {
+    /// The name of the Gateway.
+    #[schemars(extend("format" = StringFormat::Subdomain))]
+    pub name: String,
+    /// The namespace of the Gateway. Default: that of the ExternalService.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Label))]
+    pub namespace: Option<String>,
 }
 
 impl ExternalServiceSpec {
+    /// Returns the egress gateway of the service with this name.
+    pub fn gateway(&self, name: &Name) -> Option<Name> {
+        let gateway = self.gateway.as_ref()?;
+        let namespace = gateway.namespace.as_ref().unwrap_or(&name.namespace);
+        Some(Name::new(namespace.as_str(), gateway.name.as_str()))
+    }
+
     /// Returns the hosts that are not wildcards.
     pub fn exact_hosts(&self) -> impl Iterator<Item = &str> {
         let hosts = self.hosts.iter().map(String::as_str);

@@ -21,6 +21,7 @@ struct GatedField {
 /// Each release adds its new fields, and removes those of the oldest level that it serves.
 const FIELDS: &[GatedField] = &[
     new_field(Kind::AuthorizationPolicy, "spec.namespaceSelector", 6),
+    new_field(Kind::ExternalService, "spec.gateway", 6),
     new_field(Kind::GatewayParameters, "spec.image", 6),
     new_field(Kind::GatewayParameters, "spec.loadBalancerClass", 6),
     new_field(Kind::GatewayParameters, "spec.loadBalancerSourceRanges", 6),

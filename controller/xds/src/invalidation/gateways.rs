@@ -8,6 +8,7 @@ use crate::translate::served_gateway;
 use controller_model::gateway::resolve;
 use controller_model::kinds::policy_target::PolicyTarget;
 use controller_model::kinds::rate_limit_policy::RateLimitScope;
+use controller_model::policies::egress::service_name;
 use controller_model::policies::policy_attachment::target_key;
 use controller_model::{Kind, Mesh, MeshChange, Name, ObjectKey};
 
@@ -45,6 +46,9 @@ pub(super) fn add_changes(meshes: &[&Mesh; 2], changes: &[MeshChange], keys: &mu
         }
         if has_new_replicas {
             add_shared_limits(mesh, keys);
+        }
+        if has_new_replicas || kinds.contains(&Kind::Gateway) {
+            add_egress_endpoints(mesh, keys);
         }
     }
     add_closed_listeners(meshes[1], keys);
@@ -188,6 +192,15 @@ fn add_shared_limits(mesh: &Mesh, keys: &mut Keys) {
             && let Some(target) = &spec.target_ref
         {
             add_target(mesh, name, target, keys);
+        }
+    }
+}
+
+/// Adds the endpoints of the external services that have a gateway, which are its proxies.
+fn add_egress_endpoints(mesh: &Mesh, keys: &mut Keys) {
+    for (name, entry) in mesh.external_services() {
+        if entry.object.spec.gateway.is_some() {
+            keys.insert(InvalidationKey::Endpoints(service_name(name)));
         }
     }
 }

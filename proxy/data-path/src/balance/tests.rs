@@ -62,6 +62,7 @@ fn cluster(balancing: Balancing) -> Cluster {
         }),
         limits: ClusterLimits::default(),
         closes_connections: false,
+        egress_gateway: None,
         opaque_needs_healthy: false,
     }
 }

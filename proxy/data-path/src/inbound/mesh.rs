@@ -1,14 +1,15 @@
 //! Inbound mTLS from peers. Serves `maille/1`, and passes other protocols to `interop`.
 
+use super::port::PortView;
 use super::request::InboundCaller;
-use super::{ANOTHER_WORKLOAD, ConnectionAddrs, Inbound, WRONG_PORT, connection, interop};
+use super::{ANOTHER_WORKLOAD, ConnectionAddrs, Inbound, WRONG_PORT, connection, egress, interop};
 use http::{Request, Response};
 use maille_process::logging::error_chain;
 use proxy_core::telemetry::metrics::Direction;
 use proxy_core::util::memory;
 use proxy_rules::snapshot::Protocol;
 use proxy_wire::http::{
-    Body, Failure, HeadReservation, Recipient, ResponseStyle, StreamInfo, StreamKind,
+    Body, Failure, HeadReservation, Recipient, ResponseStyle, StreamInfo, StreamKind, StreamTarget,
     failure_response, restore_request, send_final_response, serve_request,
 };
 use proxy_wire::tcp;
@@ -118,9 +119,58 @@ async fn serve_stream(caller: &Arc<InboundCaller>, stream: ServerStream) {
     let (mut parts, body) = stream.request.into_parts();
     let info = restore_request(&mut parts, stream.pings);
     let (mut respond, recipient) = (stream.respond, Recipient::sidecar(&parts));
-    let Some(StreamInfo { port, kind }) = info else {
+    let Some(StreamInfo { target, kind }) = info else {
         return reject(respond, recipient, Failure::BadRequest).await;
     };
+    let shared = &caller.inbound.shared;
+    let view = match &target {
+        StreamTarget::Port(port) => match check_port(caller, *port) {
+            Ok(()) => caller.view(*port),
+            Err(failure) => return reject(respond, recipient, failure).await,
+        },
+        StreamTarget::Egress(target) => caller.egress_view(&target.cluster),
+    };
+    if memory::is_full() && view.as_ref().is_none_or(|view| !view.stalls.has_room()) {
+        caller.count_rejection(view.as_deref(), Failure::OutOfCapacity);
+        // The client's sidecar then tries another endpoint.
+        return respond.stream.send_reset(h2::Reason::REFUSED_STREAM);
+    }
+    if kind == StreamKind::Tcp {
+        let Some(view) = view else {
+            return reject(respond, recipient, Failure::Refused).await;
+        };
+        let tunnel = PendingTunnel {
+            body,
+            respond,
+            recipient,
+        };
+        // Boxed, so that requests need no space for them.
+        return match target {
+            StreamTarget::Port(_) => Box::pin(serve_tunnel(caller, view, tunnel)).await,
+            StreamTarget::Egress(target) => {
+                Box::pin(egress::serve_tunnel(caller, view, *target, tunnel)).await;
+            }
+        };
+    }
+    let request = Box::new(Request::from_parts(parts, Body::http2(body)));
+    match HeadReservation::for_http2(request.uri(), request.headers(), &shared.limits) {
+        Ok(reservation) => {
+            let handle = |request| async move {
+                let _reservation = reservation;
+                caller.respond_to_peer(view, request).await
+            };
+            serve_request(respond, recipient, request, handle).await;
+        }
+        Err(failure) => {
+            caller.count_rejection(view.as_deref(), failure);
+            let response = failure_response(failure, ResponseStyle::from_request(&request));
+            send_final_response(respond, recipient, response).await;
+        }
+    }
+}
+
+/// Fails unless the peer may ask for a port.
+fn check_port(caller: &InboundCaller, port: u16) -> Result<(), Failure> {
     let shared = &caller.inbound.shared;
     // The peer verified this workload's certificate, but the port does not belong to this workload.
     if !caller.inbound.serves_port(port) {
@@ -129,37 +179,14 @@ async fn serve_stream(caller: &Arc<InboundCaller>, stream: ServerStream) {
             "peer requested a port that this workload does not declare"
         );
         shared.record_rejection(Direction::Inbound, "", ANOTHER_WORKLOAD);
-        return reject(respond, recipient, Failure::Denied).await;
+        return Err(Failure::Denied);
     }
     if !caller.reaches(port) {
         shared.record_rejection(Direction::Inbound, "", WRONG_PORT);
         // Another endpoint may still accept this client.
-        return reject(respond, recipient, Failure::Refused).await;
+        return Err(Failure::Refused);
     }
-    if memory::is_full() && caller.view(port).is_none_or(|view| !view.stalls.has_room()) {
-        caller.count_rejection(port, Failure::OutOfCapacity);
-        // The client's sidecar then tries another endpoint.
-        return respond.stream.send_reset(h2::Reason::REFUSED_STREAM);
-    }
-    if kind == StreamKind::Tcp {
-        // Boxed, so that requests need no space for it.
-        return Box::pin(serve_tunnel(caller, port, body, respond, recipient)).await;
-    }
-    let request = Box::new(Request::from_parts(parts, Body::http2(body)));
-    match HeadReservation::for_http2(request.uri(), request.headers(), &shared.limits) {
-        Ok(reservation) => {
-            let handle = |request| async move {
-                let _reservation = reservation;
-                caller.respond_to_peer(port, request).await
-            };
-            serve_request(respond, recipient, request, handle).await;
-        }
-        Err(failure) => {
-            caller.count_rejection(port, failure);
-            let response = failure_response(failure, ResponseStyle::from_request(&request));
-            send_final_response(respond, recipient, response).await;
-        }
-    }
+    Ok(())
 }
 
 async fn reject(respond: Responder, recipient: Recipient, failure: Failure) {
@@ -167,38 +194,47 @@ async fn reject(respond: Responder, recipient: Recipient, failure: Failure) {
     send_final_response(respond, recipient, response).await;
 }
 
+/// A CONNECT stream that has no response yet.
+pub(super) struct PendingTunnel {
+    body: RecvBody,
+    respond: Responder,
+    recipient: Recipient,
+}
+
+impl PendingTunnel {
+    pub(super) async fn reject(self, failure: Failure) {
+        reject(self.respond, self.recipient, failure).await;
+    }
+
+    /// Returns `None` if the peer has reset the stream.
+    pub(super) fn accept(mut self, view: &PortView) -> Option<tcp::Stream> {
+        let mut accepted = Response::new(());
+        accepted
+            .headers_mut()
+            .insert(transport::FORM, transport::TCP);
+        let send = self.respond.stream.send_response(accepted, false).ok()?;
+        let mut client = tcp::Stream::new(Tunnel::new(send, self.body, None));
+        client.charge_stalls(&view.stalls);
+        Some(client)
+    }
+}
+
 /// Serves a CONNECT stream. On an opaque port the application is connected first, so that the
 /// client's sidecar can try another endpoint if that fails.
-async fn serve_tunnel(
-    caller: &Arc<InboundCaller>,
-    port: u16,
-    body: RecvBody,
-    mut respond: Responder,
-    recipient: Recipient,
-) {
-    let Some(view) = caller.view(port) else {
-        return reject(respond, recipient, Failure::Refused).await;
-    };
+async fn serve_tunnel(caller: &Arc<InboundCaller>, view: Arc<PortView>, tunnel: PendingTunnel) {
     let mut application = None;
     if matches!(view.policy.protocol, Protocol::Tcp | Protocol::Tls) {
         match view.connect().await {
             Ok(connected) => application = Some(connected),
             Err(error) => {
                 caller.record_rejection(&view, &error);
-                let failure = error.failure().unwrap_or(Failure::Reset);
-                return reject(respond, recipient, failure).await;
+                return tunnel.reject(error.failure().unwrap_or(Failure::Reset)).await;
             }
         }
     }
-    let mut accepted = Response::new(());
-    accepted
-        .headers_mut()
-        .insert(transport::FORM, transport::TCP);
-    let Ok(send) = respond.stream.send_response(accepted, false) else {
+    let Some(client) = tunnel.accept(&view) else {
         return;
     };
-    let mut client = tcp::Stream::new(Tunnel::new(send, body, None));
-    client.charge_stalls(&view.stalls);
     if application.is_some() {
         connection::forward(caller, &view, client, application).await;
     } else {

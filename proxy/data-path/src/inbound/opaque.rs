@@ -85,7 +85,7 @@ impl InboundCaller {
     pub(super) fn record_connection(&self, view: &PortView) -> Box<Recorder> {
         let shared = &self.inbound.shared;
         let record = self.record(view, RecordKind::Connection);
-        let mut recorder = Recorder::connection(record, &shared.metrics, &shared.traffic);
+        let mut recorder = Recorder::connection(record, &shared.metrics, &view.traffic);
         if let Some(config) = view.access_log() {
             recorder.log_to(&shared.access_log, config);
         }

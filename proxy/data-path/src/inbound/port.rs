@@ -1,6 +1,7 @@
 //! A connection's cached view of one port: its policy, application and counters. The view is
 //! rebuilt when the config changes.
 
+use super::egress::EgressUpstream;
 use super::{ConnectionAddrs, Inbound};
 use crate::policy::Admission;
 use crate::rate_limit::PolicyLimiter;
@@ -14,6 +15,7 @@ use proxy_core::telemetry::metrics::{
     AuthorizationLabels, Direction, Metrics, RequestLabels, RequestMetrics,
 };
 use proxy_core::telemetry::record::Record;
+use proxy_core::telemetry::traffic::TrafficMonitor;
 use proxy_core::util::memory::StallAccount;
 use proxy_core::util::net::Dialer;
 use proxy_core::util::supervise::Tasks;
@@ -86,7 +88,10 @@ pub(super) struct PortView {
     /// server close the whole connection: many do so after a few hundred resets, or an oversized
     /// head.
     pub(super) http2: Option<Arc<HttpClient>>,
+    /// Takes the place of the application at an egress gateway.
+    pub(super) egress: Option<EgressUpstream>,
     pub(super) requests: Arc<RequestMetrics>,
+    pub(super) traffic: TrafficMonitor,
     pub(super) service: Arc<str>,
     pub(super) stalls: StallAccount,
     /// The rate limit policies of the port, in the order of evaluation.
@@ -115,22 +120,47 @@ impl Inbound {
         let application = |dedicated_to: Option<&PeerIdentity>| {
             self.application(port, addrs, reach, dedicated_to)
         };
-        Some(Arc::new(PortView::new(
-            &self.shared,
-            inbound,
-            port,
-            application(None),
-            application(peer),
-            peer,
-            addrs.client.ip(),
-        )))
+        let service = format!("{}/{}:{port}", inbound.namespace, inbound.workload);
+        let domain = inbound.linkerd_identity_domain.as_deref();
+        let linkerd_name = peer.and_then(|peer| peer.linkerd_name(domain?));
+        Some(Arc::new(PortView {
+            application: application(None),
+            http2: application(peer),
+            rate_limits: limiters(&self.shared, &inbound, port),
+            linkerd_client_id: linkerd_name.and_then(|name| name.try_into().ok()),
+            ..PortView::new(&self.shared, inbound.clone(), service.into(), port, peer, addrs)
+        }))
+    }
+
+    /// Builds the view of an external service. Returns `None` unless this proxy is its gateway.
+    pub(super) fn egress_view(
+        &self,
+        cluster: &str,
+        addrs: ConnectionAddrs,
+        peer: Option<&PeerIdentity>,
+    ) -> Option<Arc<PortView>> {
+        let shared = &self.shared;
+        let inbound = shared.snapshot(|snapshot| snapshot.inbound_policies().cloned())?;
+        let upstream = self.egress_upstream(cluster)?;
+        let service = upstream.service.clone();
+        let limits = service.policy.rate_limits.iter();
+        let limiters = limits.map(|policy| shared.limiter.policy(policy, &shared.metrics));
+        Some(Arc::new(PortView {
+            policy: service.policy.access.clone(),
+            rate_limits: limiters.collect(),
+            egress: Some(upstream),
+            traffic: self.egress.unreported.clone(),
+            ..PortView::new(shared, inbound, service.name.clone(), service.port, peer, addrs)
+        }))
     }
 
     /// Returns whether the view matches the current config.
     pub(super) fn is_current(&self, view: &PortView) -> bool {
         let same = |inbound: &Arc<snapshot::InboundResource>| Arc::ptr_eq(inbound, &view.inbound);
-        self.shared
-            .snapshot(|snapshot| snapshot.inbound.as_ref().is_some_and(same))
+        self.shared.snapshot(|snapshot| {
+            snapshot.inbound.as_ref().is_some_and(same)
+                && view.egress.as_ref().is_none_or(|it| it.is_in(snapshot))
+        })
     }
 }
 
@@ -151,23 +181,26 @@ impl Admission for PortAdmission {
     }
 
     fn policies(&self, _: &Parts) -> Vec<Arc<InboundPort>> {
+        if self.1.egress.is_some() {
+            let service = self.0.egress_service(&self.1.service);
+            return Vec::from_iter(service.map(|service| service.policy.access.clone()));
+        }
         let inbound = self.0.shared.snapshot(|snapshot| snapshot.inbound.clone());
         Vec::from_iter(inbound.map(|inbound| inbound.port(self.1.port).clone()))
     }
 }
 
 impl PortView {
+    /// Creates a view with the port's policy, which leads nowhere and limits no rate.
     fn new(
         shared: &WorkerContext,
         inbound: Arc<snapshot::InboundResource>,
+        service: Arc<str>,
         port: u16,
-        application: Option<Arc<HttpClient>>,
-        http2: Option<Arc<HttpClient>>,
         peer: Option<&PeerIdentity>,
-        source: IpAddr,
+        addrs: ConnectionAddrs,
     ) -> Self {
         let metrics = shared.metrics.clone();
-        let service: Arc<str> = format!("{}/{}:{port}", inbound.namespace, inbound.workload).into();
         let peer_name = peer.map_or_else(String::new, |peer| peer.id.to_string());
         let allowed = metrics.authorization(&AuthorizationLabels {
             decision: "allow",
@@ -182,22 +215,22 @@ impl PortView {
             backend: String::new(),
             peer: peer_name,
         });
-        let domain = inbound.linkerd_identity_domain.as_deref();
-        let linkerd_name = peer.and_then(|peer| peer.linkerd_name(domain?));
         Self {
             // A Service may have the same name as the workload.
             stalls: StallAccount::named(&format!("inbound {service}")),
-            linkerd_client_id: linkerd_name.and_then(|name| name.try_into().ok()),
+            linkerd_client_id: None,
             policy: inbound.port(port).clone(),
-            rate_limits: limiters(shared, &inbound, port),
+            rate_limits: Vec::new(),
             inbound,
             port,
-            application,
-            http2,
+            application: None,
+            http2: None,
+            egress: None,
             requests,
+            traffic: shared.traffic.clone(),
             service,
             peer: peer.cloned(),
-            source,
+            source: addrs.client.ip(),
             metrics,
             allowed,
         }
@@ -255,7 +288,11 @@ impl PortView {
 
     /// Like [`Self::allows`], but returns the verdict with the deciding policy.
     pub(super) fn authorize(&self, request: Option<RequestAttributes<'_>>) -> Verdict<'_> {
-        let verdict = authorize(&self.policy, self.client(), request);
+        self.count(authorize(&self.policy, self.client(), request))
+    }
+
+    /// Counts a decision.
+    pub(super) fn count<'a>(&self, verdict: Verdict<'a>) -> Verdict<'a> {
         match verdict {
             Verdict::Allow(_) => {
                 self.allowed.inc();

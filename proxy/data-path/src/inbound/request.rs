@@ -18,7 +18,7 @@ use proxy_rules::policy::PeerIdentity;
 use proxy_wire::http::{
     Body, BoxedRequest, ConnectionAuth, FORWARDED_CLIENT_CERT, Failure, Handler, HttpClient,
     LINKERD_CLIENT_ID, ResponseGuard, ResponseStyle, failure_response, filter_response,
-    reset_reason, strip_hop_by_hop, strip_identity_headers, strip_response_hop_by_hop,
+    request_host, reset_reason, strip_hop_by_hop, strip_identity_headers, strip_response_hop_by_hop,
 };
 use proxy_wire::transport;
 use std::ops::ControlFlow;
@@ -88,15 +88,33 @@ impl InboundCaller {
 
     /// Returns the current view of a port.
     pub(super) fn view(&self, port: u16) -> Option<Arc<PortView>> {
+        self.cached_view(
+            |view| view.port == port && view.egress.is_none(),
+            || self.inbound.view(port, self.addrs, self.peer.as_ref()),
+        )
+    }
+
+    /// Returns the current view of an external service, if this proxy is its gateway.
+    pub(super) fn egress_view(&self, cluster: &str) -> Option<Arc<PortView>> {
+        self.cached_view(
+            |view| view.egress.is_some() && *view.service == *cluster,
+            || self.inbound.egress_view(cluster, self.addrs, self.peer.as_ref()),
+        )
+    }
+
+    fn cached_view(
+        &self,
+        is_wanted: impl Fn(&PortView) -> bool,
+        build: impl FnOnce() -> Option<Arc<PortView>>,
+    ) -> Option<Arc<PortView>> {
         let mut views = self.views.lock();
-        let index = views.iter().position(|view| view.port == port);
-        if let Some(index) = index {
+        if let Some(index) = views.iter().position(|view| is_wanted(view)) {
             if self.inbound.is_current(&views[index]) {
                 return Some(views[index].clone());
             }
             views.swap_remove(index);
         }
-        let view = self.inbound.view(port, self.addrs, self.peer.as_ref())?;
+        let view = build()?;
         if views.len() >= MAX_VIEWS {
             views.clear();
         }
@@ -110,7 +128,7 @@ impl InboundCaller {
             // Boxed, because few requests are probes.
             return Box::pin(probes.respond(port, request)).await;
         }
-        self.serve(port, request).await.0
+        self.serve(self.view(port), request).await.0
     }
 
     /// Returns the pod's probes, if this client may be the kubelet.
@@ -123,10 +141,10 @@ impl InboundCaller {
     /// that the peer's sidecar can retry.
     pub(super) async fn respond_to_peer(
         &self,
-        port: u16,
+        view: Option<Arc<PortView>>,
         request: BoxedRequest,
     ) -> Result<Response<Body>, Reason> {
-        let (response, failure) = self.serve(port, request).await;
+        let (response, failure) = self.serve(view, request).await;
         match failure.and_then(reset_reason) {
             None => Ok(response),
             // The dropped response is still counted.
@@ -137,11 +155,11 @@ impl InboundCaller {
     /// Returns the response, and the failure if the proxy generated the response itself.
     async fn serve(
         &self,
-        port: u16,
+        view: Option<Arc<PortView>>,
         mut request: BoxedRequest,
     ) -> (Response<Body>, Option<Failure>) {
         let style = ResponseStyle::from_request(&request);
-        let Some(view) = self.view(port) else {
+        let Some(view) = view else {
             // The request was not processed, so the client's proxy can safely retry it on another
             // endpoint.
             return (
@@ -153,7 +171,7 @@ impl InboundCaller {
             &self.inbound.shared,
             self.record(&view, style.record_kind()),
         );
-        let mut recorder = Recorder::request(record, &view.requests, &shared.traffic);
+        let mut recorder = Recorder::request(record, &view.requests, &view.traffic);
         if let Some(config) = view.access_log() {
             recorder.log_to(&shared.access_log, config);
         }
@@ -190,6 +208,9 @@ impl InboundCaller {
         request: BoxedRequest,
         record: &mut Record,
     ) -> Result<Response<Body>, Failure> {
+        if let Some(egress) = &view.egress {
+            record.host = Some(egress.listed_host(request_host(&request))?);
+        }
         let (mut head, mut body) = request.into_parts();
         body.charge_stalls(&mut head.extensions, &view.stalls);
         if let Some(config) = view.tracing() {
@@ -213,7 +234,12 @@ impl InboundCaller {
         set_linkerd_client_id(view, &mut head.headers);
         let mut context = FilterContext::default();
         let mut granted = None;
-        let mut response = match self.filters.on_request(&mut head, &mut context) {
+        // An external server is not told who the client is.
+        let filtered = match view.egress {
+            Some(_) => Ok(()),
+            None => self.filters.on_request(&mut head, &mut context),
+        };
+        let mut response = match filtered {
             Ok(()) => {
                 if !view.policy.auth_checks.is_empty() {
                     let request = CheckedRequest {
@@ -233,12 +259,19 @@ impl InboundCaller {
                     }
                 }
                 record.attempts = 1;
-                body.track(record, &self.inbound.shared.traffic);
-                let application = application(view, &mut head.version).ok_or(Failure::Connect)?;
-                let request = Box::new(Request::from_parts(head, body));
+                body.track(record, &view.traffic);
+                let mut request = Box::new(Request::from_parts(head, body));
                 // The number of waiting requests is limited at their source.
-                let sending = application.exchange(request, || Ok(()));
-                let response = sending.await.map_err(|error| error.failure())?;
+                let sent = match &view.egress {
+                    // Boxed, so that it takes no space in the tasks of other requests.
+                    Some(egress) => Box::pin(egress.client.exchange(request, || Ok(()))).await,
+                    None => {
+                        let application = application(view, request.version_mut());
+                        let application = application.ok_or(Failure::Connect)?;
+                        application.exchange(request, || Ok(())).await
+                    }
+                };
+                let response = sent.map_err(|error| error.failure())?;
                 if view.limits_detected_requests() {
                     self.inbound.shared.limiter.add_http_port(view.port);
                 }
@@ -257,10 +290,9 @@ impl InboundCaller {
         Ok(Response::from_parts(head, body))
     }
 
-    /// Counts a request to `port` that was rejected before it could be authorized.
-    pub(super) fn count_rejection(&self, port: u16, failure: Failure) {
-        let view = self.view(port);
-        let service = view.as_ref().map_or("", |view| &view.service);
+    /// Counts a request that was rejected before it could be authorized.
+    pub(super) fn count_rejection(&self, view: Option<&PortView>, failure: Failure) {
+        let service = view.map_or("", |view| &view.service);
         let shared = &self.inbound.shared;
         shared.record_rejection(Direction::Inbound, service, failure.name());
     }
@@ -321,7 +353,8 @@ impl Handler for PortHandler {
         }
         match self.caller.peer {
             Some(_) => {
-                let result = self.caller.respond_to_peer(self.port, request).await;
+                let view = self.caller.view(self.port);
+                let result = self.caller.respond_to_peer(view, request).await;
                 // Plain HTTP/2 clients know only the standard reasons.
                 result.map_err(|reason| match u32::from(reason) {
                     transport::UNPROCESSED => Reason::REFUSED_STREAM,
@@ -334,6 +367,7 @@ impl Handler for PortHandler {
     }
 
     fn count_rejection(&self, failure: Failure) {
-        self.caller.count_rejection(self.port, failure);
+        let view = self.caller.view(self.port);
+        self.caller.count_rejection(view.as_deref(), failure);
     }
 }

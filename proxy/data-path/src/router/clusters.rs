@@ -5,7 +5,7 @@ use super::backend_tls::BackendTls;
 use super::connect_timeout::ConnectTimeout;
 use super::destination::{BoundBackend, Destination};
 use super::endpoint::EndpointClient;
-use super::external::ExternalClient;
+use super::external::{ExternalClient, ExternalUser};
 use super::gateway::GatewayBackend;
 use crate::balance::{Balancer, EndpointState};
 use parking_lot::MutexGuard;
@@ -51,12 +51,18 @@ impl Router {
         let new_client = |endpoint: &Endpoint| {
             let load = metrics.loads().cluster(name).locality(&endpoint.locality);
             let mut client = match cluster.external.clone() {
-                Some(config) => {
+                Some(config) if cluster.egress_gateway.is_none() => {
                     let timeout = ConnectTimeout::new(cluster, endpoint);
-                    let client = ExternalClient::new(self, config, timeout.limit);
+                    let user = if self.is_gateway {
+                        ExternalUser::IngressGateway
+                    } else {
+                        ExternalUser::Sidecar
+                    };
+                    let dns = self.dns.clone();
+                    let client = ExternalClient::new(&self.shared, dns, config, timeout.limit, user);
                     EndpointClient::external(client, timeout, load)
                 }
-                None => EndpointClient::new(cluster, endpoint, &self.shared, load),
+                _ => EndpointClient::new(cluster, endpoint, &self.shared, load),
             };
             if self.is_gateway {
                 client.gateway = Some(GatewayBackend::new(cluster));

@@ -10,10 +10,10 @@ use http::{HeaderValue, Response, Version};
 use proxy_core::telemetry::metrics::LocalityLoad;
 use proxy_core::util::dns_client::DialledAddress;
 use proxy_core::util::net::{ConnectError, Dialer};
-use proxy_rules::snapshot::{Cluster, Endpoint, MeshProtocol, Protocol};
+use proxy_rules::snapshot::{Cluster, EgressGateway, Endpoint, MeshProtocol, Protocol};
 use proxy_wire::h1_syntax::Verbatim;
 use proxy_wire::http::{
-    Body, BoxedRequest, ConnectionAuth, ExchangeError, Failure, HttpClient, TunnelError, exchange,
+    Body, BoxedRequest, ConnectionAuth, EgressTarget, ExchangeError, Failure, HttpClient, TunnelError, exchange,
     tunnel,
 };
 use proxy_wire::tcp::Stream;
@@ -39,6 +39,8 @@ pub(super) struct EndpointClient {
     is_remote: bool,
     /// The declared protocol of an endpoint that has no sidecar to convert its requests.
     protocol: Protocol,
+    /// The cluster, if the endpoint is a proxy of its egress gateway.
+    egress: Option<(Arc<str>, Arc<EgressGateway>)>,
 }
 
 /// How an endpoint is reached.
@@ -97,6 +99,7 @@ impl EndpointClient {
             tls: None,
             is_remote: endpoint.is_remote(),
             protocol: endpoint.protocol,
+            egress: (cluster.egress_gateway.clone()).map(|gateway| (cluster.name.clone(), gateway)),
         }
     }
 
@@ -113,6 +116,7 @@ impl EndpointClient {
             tls: None,
             is_remote: false,
             protocol: Protocol::Detect,
+            egress: None,
         }
     }
 
@@ -177,6 +181,7 @@ impl EndpointClient {
     pub(super) fn reports_traffic(&self) -> bool {
         matches!(&self.transport, EndpointTransport::Mesh { peer, .. } if peer.has_reached_sidecar())
             && self.is_native_sidecar()
+            && self.egress.is_none()
     }
 
     /// Returns whether the client's authenticated connection goes to this endpoint.
@@ -212,11 +217,34 @@ impl EndpointClient {
                 Ok(Stream::new(TlsStream::Client(tls)))
             }
             EndpointTransport::Mesh { peer, port, .. } => {
-                let opened = tunnel(peer, port, timeout, on_connected).await?;
+                let target = match &self.egress {
+                    Some((cluster, gateway)) => &tunnel_target(cluster, gateway, host, dialled)?,
+                    None => port,
+                };
+                let opened = tunnel(peer, target, timeout, on_connected).await?;
                 Ok(Stream::new(opened))
             }
         }
     }
+}
+
+/// Returns the `maille-port` of an opaque connection through an egress gateway.
+fn tunnel_target(
+    cluster: &Arc<str>,
+    gateway: &EgressGateway,
+    requested: Option<Arc<str>>,
+    dialled: Option<&DialledAddress>,
+) -> Result<HeaderValue, OpaqueError> {
+    let no_host = || OpaqueError::Unavailable("the external service has no exact host");
+    let host = gateway.hosts.select(requested.clone()).ok_or_else(no_host)?;
+    // A route may have replaced the host whose address the application has dialled.
+    let dialled = dialled.filter(|_| requested.as_ref() == Some(&host));
+    let target = EgressTarget {
+        cluster: cluster.clone(),
+        host: Some(host),
+        address: dialled.map(|it| it.address),
+    };
+    target.to_header().ok_or_else(no_host)
 }
 
 /// Percent-encodes the bytes of a target that are not ASCII, for which Envoy responds with 400.
@@ -258,9 +286,14 @@ impl EndpointTransport {
             MeshProtocol::Native => {
                 let listing = Arc::new(EndpointListing::new(cluster, endpoint, shared));
                 let connector = connector(Alpn::Native).with_listing(listing);
+                let port = match cluster.egress_gateway {
+                    // No peer accepts port 0.
+                    Some(_) => HeaderValue::from_str(&cluster.name).unwrap_or(0.into()),
+                    None => endpoint.address.port().into(),
+                };
                 Self::Mesh {
                     peer: Http2Pool::mtls(connector, shared.limits, tasks.clone()),
-                    port: HeaderValue::from(endpoint.address.port()),
+                    port,
                     tasks,
                     pinned_client: OnceLock::new(),
                 }

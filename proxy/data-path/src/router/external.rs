@@ -1,8 +1,8 @@
 //! The client of an external service's cluster, with one connection pool for each host and
 //! dialled address.
 
-use super::Router;
 use super::endpoint::OpaqueError;
+use crate::shared::WorkerContext;
 use http::uri::Scheme;
 use http::{Response, Uri, Version};
 use parking_lot::Mutex;
@@ -35,10 +35,21 @@ struct HostPool {
     client: Arc<HttpClient>,
 }
 
+/// The proxy that connects to external servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ExternalUser {
+    Sidecar,
+    /// It presents the Gateway's backend certificate, unless the service has its own.
+    IngressGateway,
+    /// It connects for other workloads, which must not reach its link-local addresses.
+    EgressGateway,
+}
+
 /// The transport of the one endpoint that stands for all servers of an external cluster.
 #[derive(Debug)]
-pub(super) struct ExternalClient {
+pub(crate) struct ExternalClient {
     config: Arc<ExternalCluster>,
+    user: ExternalUser,
     /// The TLS clients for HTTP/1 and for HTTP/2.
     tls: Option<[ExternalTlsClient; 2]>,
     dns: Arc<HostResolver>,
@@ -50,38 +61,41 @@ pub(super) struct ExternalClient {
 }
 
 impl ExternalClient {
-    pub(super) fn new(
-        router: &Router,
+    pub(crate) fn new(
+        shared: &WorkerContext,
+        dns: Arc<HostResolver>,
         config: Arc<ExternalCluster>,
         connect_timeout: Duration,
+        user: ExternalUser,
     ) -> Self {
         let tls = config.tls.as_ref();
-        let keys = &router.shared.client_keys;
+        let keys = &shared.client_keys;
         let client = |tls, is_http2| ExternalTlsClient::new(tls, is_http2).with_client_keys(keys);
         let mut tls = tls.map(|tls| [false, true].map(|is_http2| client(tls, is_http2)));
-        if router.is_gateway {
-            let snapshots = router.shared.resolver.snapshots();
+        if user == ExternalUser::IngressGateway {
+            let snapshots = shared.resolver.snapshots();
             tls = tls.map(|clients| clients.map(|client| client.for_gateway(snapshots)));
         }
         Self {
             config,
+            user,
             tls,
-            dns: router.dns.clone(),
+            dns,
             connect_timeout,
-            limits: router.shared.limits,
-            tasks: router.shared.tasks.clone(),
+            limits: shared.limits,
+            tasks: shared.tasks.clone(),
             log_throttle: Arc::default(),
             pools: Mutex::default(),
         }
     }
 
     /// Sends a request to its host. See [`HttpClient::exchange`] for `queue`.
-    pub(super) async fn exchange<Q>(
+    pub(crate) async fn exchange<Q>(
         &self,
         mut request: BoxedRequest,
         queue: impl Fn() -> Result<Q, Failure>,
     ) -> Result<Response<Body>, ExchangeError> {
-        let host = self.select_host(request_host(&request));
+        let host = self.config.hosts.select(request_host(&request));
         let host = host.ok_or(Failure::NoEndpoint)?;
         let dialled = request.extensions().get::<DialledAddress>().copied();
         let resolved = self.dns.resolve(&host, dialled, &self.tasks).await;
@@ -93,27 +107,27 @@ impl ExternalClient {
     }
 
     /// Opens an opaque connection to the `requested` host.
-    pub(super) async fn connect(
+    pub(crate) async fn connect(
         &self,
         requested: Option<Arc<str>>,
         dialled: Option<DialledAddress>,
     ) -> Result<Stream, OpaqueError> {
         let no_host = OpaqueError::Unavailable("the external service has no exact host");
-        let host = self.select_host(requested).ok_or(no_host)?;
+        let host = self.config.hosts.select(requested).ok_or(no_host)?;
         let resolved = self.dns.resolve(&host, dialled, &self.tasks).await;
+        // The host's other addresses can be different servers. A sidecar has checked the address
+        // before, but its name server may answer differently.
+        let is_unverified = |it: DialledAddress| !it.may_fail_over && !resolved.contains(&it.address);
+        if self.user == ExternalUser::EgressGateway && dialled.is_some_and(is_unverified) {
+            return Err(OpaqueError::Unavailable(
+                "the dialled address does not belong to the host",
+            ));
+        }
         let connector = self.connector(host, &resolved, dialled, false);
         Ok(match connector.dial(self.connect_timeout).await?.0 {
             ExternalStream::Plain(socket) => Stream::new(socket),
             ExternalStream::Tls(tls) => Stream::new(TlsStream::Client(*tls)),
         })
-    }
-
-    /// Returns the requested host if it is one of the cluster's. A route may also send the traffic
-    /// for another host here, which goes to the first exact one.
-    fn select_host(&self, requested: Option<Arc<str>>) -> Option<Arc<str>> {
-        let hosts = &self.config.hosts;
-        let listed = requested.filter(|host| hosts.specificity(host).is_some());
-        listed.or_else(|| hosts.exact().next().cloned())
     }
 
     fn connector(
@@ -124,7 +138,8 @@ impl ExternalClient {
         is_http2: bool,
     ) -> ExternalConnector {
         let is_dialled = dialled.is_some_and(|it| resolved.contains(&it.address));
-        let allows_link_local = self.config.allows_link_local(&host, is_dialled);
+        let allows_link_local = self.user != ExternalUser::EgressGateway
+            && self.config.allows_link_local(&host, is_dialled);
         let tls = self.tls.as_ref();
         ExternalConnector {
             host,

@@ -160,6 +160,9 @@ pub struct Cluster {
     /// Whether opaque connections close when their endpoint is removed or unhealthy.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub closes_connections: bool,
+    /// Set if the endpoints are the proxies of an egress gateway.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub egress_gateway: Option<Arc<super::EgressGateway>>,
 }
 
 /// The health that an endpoint reports.

@@ -50,6 +50,13 @@ impl HostPatterns {
         self.0.iter().filter_map(specificity).max()
     }
 
+    /// Returns the requested host if it matches. A route may also send the traffic for another host
+    /// to these, which goes to the first exact one.
+    pub fn select(&self, requested: Option<Arc<str>>) -> Option<Arc<str>> {
+        let listed = requested.filter(|host| self.specificity(host).is_some());
+        listed.or_else(|| self.exact().next().cloned())
+    }
+
     /// Returns the names that are not wildcards.
     pub fn exact(&self) -> impl Iterator<Item = &Arc<str>> {
         self.0.iter().filter(|pattern| !pattern.starts_with('*'))
@@ -150,6 +157,17 @@ impl ExternalCluster {
     pub fn allows_link_local(&self, host: &str, is_dialled: bool) -> bool {
         is_dialled && self.hosts.exact().any(|it| **it == *host)
     }
+}
+
+/// The Gateway through which the traffic of an external service leaves.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct EgressGateway {
+    /// The Gateway's namespace.
+    pub namespace: Arc<str>,
+    /// The Gateway's name.
+    pub name: Arc<str>,
+    /// The hosts that the Gateway connects to.
+    pub hosts: HostPatterns,
 }
 
 /// The TLS that the proxy originates.

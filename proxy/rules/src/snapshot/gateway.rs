@@ -3,10 +3,12 @@
 mod certificate;
 mod http_policy;
 mod policy;
+mod egress;
 mod listener;
 mod shard;
 
 pub use certificate::{AcmeChallenge, ClientValidation, GatewayCertificate};
+pub use egress::EgressService;
 pub use http_policy::{
     CertificateHeaders, ClientLimit, Compression, ContentCoding, CorsHeaders, ErrorPages,
     FixedResponse, GroupRewrite, HttpPolicy,
@@ -111,6 +113,9 @@ pub struct Gateway {
     /// The open HTTP-01 challenges.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub acme_challenges: Vec<Arc<AcmeChallenge>>,
+    /// The external services that workloads reach through the mesh port.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub egress_services: Vec<Arc<EgressService>>,
     /// Whether this is the result of [`Gateway::without_keys`].
     #[serde(skip)]
     pub is_partial: bool,
@@ -133,6 +138,7 @@ impl Gateway {
                 || self.backend_certificate.is_some(),
             addresses: self.addresses.clone(),
             acme_challenges: self.acme_challenges.clone(),
+            egress_services: self.egress_services.clone(),
             is_partial: true,
         }
     }
@@ -140,6 +146,11 @@ impl Gateway {
     /// Returns the port with this number, which excludes `portOffset`.
     pub fn port(&self, number: u16) -> Option<&Arc<GatewayPort>> {
         self.ports.iter().find(|port| port.port == number)
+    }
+
+    /// Returns the external service with this cluster name.
+    pub fn egress_service(&self, name: &str) -> Option<&Arc<EgressService>> {
+        self.egress_services.iter().find(|it| *it.name == *name)
     }
 
     /// Returns the open challenge for a host in lower case.
@@ -160,10 +171,11 @@ impl Gateway {
     }
 
     fn policies(&self) -> impl Iterator<Item = &Arc<GatewayPolicy>> {
-        self.listeners().flat_map(|listener| {
+        let of_listeners = self.listeners().flat_map(|listener| {
             let of_routes = listener.routes.iter().flat_map(|route| &route.policy);
             listener.policy.iter().chain(of_routes)
-        })
+        });
+        of_listeners.chain(self.egress_services.iter().map(|service| &service.policy))
     }
 }
 

@@ -31,6 +31,7 @@ fn a_cluster_shows_its_hash_key_and_outlier_detection() {
         }),
         limits: ClusterLimits::default(),
         closes_connections: false,
+        egress_gateway: None,
         opaque_needs_healthy: false,
     });
     assert_eq!(cluster["connectTimeout"], "1.5s");

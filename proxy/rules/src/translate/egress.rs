@@ -3,7 +3,7 @@
 use super::inbound::strings;
 use super::strict::{FieldContext, ValidationError, invalid, port};
 use crate::snapshot::{
-    EgressMode, EgressPolicy, ExternalCluster, ExternalPort, HostPatterns, HostSource,
+    EgressGateway, EgressMode, EgressPolicy, ExternalCluster, ExternalPort, HostPatterns, HostSource,
     OriginationCertificate, TlsOrigination,
 };
 use ipnet::IpNet;
@@ -27,13 +27,6 @@ pub fn policy(proto: &v1::Egress) -> Result<Arc<EgressPolicy>, ValidationError> 
 }
 
 fn entry(proto: &v1::ExternalPort) -> Result<ExternalPort, ValidationError> {
-    let source = proto.host_source;
-    let host_source = match external_port::HostSource::try_from(source) {
-        Ok(external_port::HostSource::Authority) => HostSource::Authority,
-        Ok(external_port::HostSource::Sni) => HostSource::Sni,
-        Ok(external_port::HostSource::Address) => HostSource::Address,
-        _ => return invalid("host_source", format!("unknown value {source}")),
-    };
     if !proto.listener.starts_with("out/") {
         return invalid("listener", "must start with `out/`");
     }
@@ -44,10 +37,27 @@ fn entry(proto: &v1::ExternalPort) -> Result<ExternalPort, ValidationError> {
     Ok(ExternalPort {
         listener: proto.listener.as_str().into(),
         port: port("port", proto.port)?,
-        host_source,
+        host_source: host_source(proto.host_source)?,
         hosts: hosts(&proto.hosts)?,
         networks: networks.collect::<Result<_, _>>()?,
     })
+}
+
+pub(super) fn host_source(source: i32) -> Result<HostSource, ValidationError> {
+    match external_port::HostSource::try_from(source) {
+        Ok(external_port::HostSource::Authority) => Ok(HostSource::Authority),
+        Ok(external_port::HostSource::Sni) => Ok(HostSource::Sni),
+        Ok(external_port::HostSource::Address) => Ok(HostSource::Address),
+        _ => invalid("host_source", format!("unknown value {source}")),
+    }
+}
+
+pub(super) fn gateway(proto: &v1::EgressGateway) -> Result<Arc<EgressGateway>, ValidationError> {
+    Ok(Arc::new(EgressGateway {
+        namespace: proto.namespace.as_str().into(),
+        name: proto.name.as_str().into(),
+        hosts: hosts(&proto.hosts)?,
+    }))
 }
 
 pub(super) fn cluster(

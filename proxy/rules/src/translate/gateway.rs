@@ -8,12 +8,13 @@ mod shard;
 use super::inbound::networks;
 use super::listener::check_no_chains;
 use super::strict::{
-    FieldContext, ValidationError, check_name, decode, invalid, metadata, not_empty, required,
+    FieldContext, ValidationError, check_name, decode, duration, invalid, metadata, not_empty, port, required,
 };
-use super::{ResourceValue, unsupported};
-use crate::snapshot::{AcmeChallenge, Gateway, GatewayEdge};
+use super::{ResourceValue, egress, unsupported};
+use crate::snapshot::{AcmeChallenge, EgressService, Gateway, GatewayEdge};
 use bytes::Bytes;
 use listener::PortTranslator;
+use policy::PolicyTranslator;
 use std::collections::HashSet;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -54,6 +55,10 @@ fn gateway(name: &str, body: Bytes) -> Result<Gateway, ValidationError> {
     let backend_certificate = proto.backend_certificate.as_ref();
     let backend_certificate = backend_certificate.map(|it| translator.certificate(it));
     let backend_certificate = backend_certificate.transpose();
+    let mut policies = PolicyTranslator::default();
+    let egress_services = each("egress_services", &proto.egress_services, |service| {
+        egress_service(service, &mut policies)
+    })?;
     let settings = required("edge", proto.edge)?;
     let trusted_networks = networks("trusted_networks", &settings.trusted_networks);
     Ok(Gateway {
@@ -65,9 +70,27 @@ fn gateway(name: &str, body: Bytes) -> Result<Gateway, ValidationError> {
         backend_certificate: backend_certificate.within("backend_certificate")?,
         is_backend_certificate_invalid: proto.is_backend_certificate_invalid,
         acme_challenges: each("acme_challenges", &proto.acme_challenges, acme_challenge)?,
+        egress_services,
         is_partial: false,
         addresses: each("addresses", &proto.addresses, |text| address(text))?,
     })
+}
+
+fn egress_service(
+    proto: &v1::EgressService,
+    policies: &mut PolicyTranslator,
+) -> Result<Arc<EgressService>, ValidationError> {
+    let servers = required("servers", proto.servers.as_ref())?;
+    let timeout = required("connect_timeout", proto.connect_timeout.as_ref())?;
+    let policy = policies.policy(proto.policy.as_ref()).within("policy")?;
+    Ok(Arc::new(EgressService {
+        name: proto.name.as_str().into(),
+        port: port("port", proto.port)?,
+        host_source: egress::host_source(proto.host_source)?,
+        servers: egress::cluster(servers).within("servers")?,
+        connect_timeout: duration("connect_timeout", timeout)?,
+        policy: required("policy", policy)?,
+    }))
 }
 
 fn edge(proto: &v1::GatewayEdge) -> Result<GatewayEdge, ValidationError> {

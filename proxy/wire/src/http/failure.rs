@@ -115,6 +115,8 @@ pub fn reported_by_server(headers: &HeaderMap) -> Option<&'static str> {
         Failure::HeadersTooLarge,
         Failure::UriTooLong,
         Failure::BadResponse,
+        // From an egress gateway.
+        Failure::Tls,
     ];
     inbound
         .map(Failure::name)

@@ -2,6 +2,7 @@
 //! between sidecars, and plain HTTP/2 with all other peers.
 
 use super::failure::Failure;
+use super::stream_target::StreamTarget;
 use super::upgrade::Upgrade;
 use crate::h1_syntax::Verbatim;
 use crate::transport;
@@ -24,8 +25,8 @@ pub enum StreamKind {
 /// The fields of `maille/1` in the head of a stream.
 #[derive(Debug)]
 pub struct StreamInfo {
-    /// The target port.
-    pub port: u16,
+    /// The destination.
+    pub target: StreamTarget,
     /// The payload type.
     pub kind: StreamKind,
 }
@@ -116,8 +117,7 @@ fn host_to_authority(request: &mut request::Parts) {
 /// Restores a request that a sidecar has sent. Returns `None` if it is not valid `maille/1`.
 pub fn restore_request(request: &mut request::Parts, pings: ClientPings) -> Option<StreamInfo> {
     let (headers, extensions) = (&mut request.headers, &mut request.extensions);
-    let port = headers.remove(transport::PORT)?;
-    let port = port.to_str().ok()?.parse().ok().filter(|port| *port > 0)?;
+    let target = StreamTarget::parse(&headers.remove(transport::PORT)?)?;
     let form = headers.remove(transport::FORM);
     let (version, kind) = match form.as_ref().map(HeaderValue::as_bytes) {
         None => (Version::HTTP_11, StreamKind::Http),
@@ -144,7 +144,7 @@ pub fn restore_request(request: &mut request::Parts, pings: ClientPings) -> Opti
     }
     request.version = version;
     restore_upgrade(request)?;
-    Some(StreamInfo { port, kind })
+    Some(StreamInfo { target, kind })
 }
 
 /// Turns an extended CONNECT into the upgrade that it stands for, and marks a plain CONNECT.

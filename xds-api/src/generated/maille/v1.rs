@@ -1539,6 +1539,27 @@ impl ::prost::Name for OriginationCertificate {
         "type.googleapis.com/maille.v1.OriginationCertificate".into()
     }
 }
+/// The Gateway through which the traffic of an ExternalService leaves.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EgressGateway {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Like `ExternalCluster.hosts`.
+    #[prost(string, repeated, tag = "3")]
+    pub hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for EgressGateway {
+    const NAME: &'static str = "EgressGateway";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.EgressGateway".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.EgressGateway".into()
+    }
+}
 /// In a Listener named `out/<ip>:<port>` or `out/<host>:<port>`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Outbound {
@@ -2185,6 +2206,10 @@ pub struct Destination {
     /// status is DRAINING keeps them, and gets no new traffic.
     #[prost(bool, tag = "14")]
     pub closes_connections: bool,
+    /// If set, the endpoints are this Gateway's proxies. `external` then has no hosts, so a proxy that
+    /// does not know this field connects nowhere.
+    #[prost(message, optional, tag = "15")]
+    pub egress_gateway: ::core::option::Option<EgressGateway>,
 }
 impl ::prost::Name for Destination {
     const NAME: &'static str = "Destination";
@@ -11610,6 +11635,8 @@ pub struct Gateway {
     /// At most one for each hostname.
     #[prost(message, repeated, tag = "50")]
     pub acme_challenges: ::prost::alloc::vec::Vec<AcmeChallenge>,
+    #[prost(message, repeated, tag = "51")]
+    pub egress_services: ::prost::alloc::vec::Vec<EgressService>,
 }
 impl ::prost::Name for Gateway {
     const NAME: &'static str = "Gateway";
@@ -11619,6 +11646,37 @@ impl ::prost::Name for Gateway {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.Gateway".into()
+    }
+}
+/// A port of an ExternalService that workloads reach through the Gateway's mesh port.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EgressService {
+    /// The name of the workloads' cluster, which their streams have in `maille-port`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub port: u32,
+    #[prost(enumeration = "external_port::HostSource", tag = "3")]
+    pub host_source: i32,
+    #[prost(message, optional, tag = "4")]
+    pub servers: ::core::option::Option<ExternalCluster>,
+    #[prost(message, optional, tag = "5")]
+    pub connect_timeout: ::core::option::Option<
+        super::super::google::protobuf::Duration,
+    >,
+    /// The policies of the Gateway and of its egress listener, after a rule that denies the namespaces
+    /// which are not admitted.
+    #[prost(message, optional, tag = "6")]
+    pub policy: ::core::option::Option<GatewayPolicy>,
+}
+impl ::prost::Name for EgressService {
+    const NAME: &'static str = "EgressService";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.EgressService".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.EgressService".into()
     }
 }
 /// An HTTP-01 challenge (RFC 8555, section 8.3). The proxy answers it on every HTTP and HTTPS port,

@@ -42,8 +42,8 @@ pub struct Listener {
     pub hostname: String,
     /// The TCP port.
     pub port: u16,
-    /// `HTTP`, `HTTPS`, `TLS`, `TCP`, or `maille.dev/peering` for peered meshes. Only `HTTPS` and
-    /// `TLS` can share a port with each other.
+    /// `HTTP`, `HTTPS`, `TLS`, `TCP`, `maille.dev/peering` for peered meshes, or
+    /// `maille.dev/egress` for an egress gateway. Only `HTTPS` and `TLS` can share a port.
     pub protocol: String,
     /// The TLS settings, which `HTTPS` and `TLS` require.
     #[serde(default, skip_serializing_if = "is_default")]

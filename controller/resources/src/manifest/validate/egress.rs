@@ -20,6 +20,10 @@ pub(super) fn check(spec: &ExternalServiceSpec, validator: &mut ObjectValidator<
     if spec.hosts.is_empty() && spec.networks.is_empty() {
         validator.error("spec", "there is no destination; set `hosts` or `networks`");
     }
+    if spec.gateway.is_some() && !spec.networks.is_empty() {
+        let message = "an egress gateway reaches only `hosts`; give these servers a DNS name, or move `networks` to an ExternalService without `gateway`";
+        validator.error("spec.networks", message);
+    }
     for (field, count, limit) in [
         ("hosts", spec.hosts.len(), MAX_DESTINATIONS),
         ("networks", spec.networks.len(), MAX_DESTINATIONS),
@@ -180,6 +184,8 @@ mod tests {
             ("networks: [192.0.2.0/24]", "tcp", ""),
             ("hosts: ['*.example.com']", "tcp", "names no host"),
             ("hosts: []", "tls", "no destination"),
+            ("hosts: [a.test], gateway: {name: exit}", "tcp", ""),
+            ("networks: ['::/0'], gateway: {name: exit}", "tcp", "only `hosts`"),
             ("hosts: [a.test, a.test]", "tls", "duplicate host"),
         ] {
             let spec = format!("{destination}, ports: [{{port: 1, appProtocol: {protocol}}}]");

@@ -80,7 +80,16 @@ pub(super) fn listener(
     let ranges = networks.iter();
     let ranges = ranges.map(|network| chain::cidr_range(network.addr(), network.prefix_len()));
     let ranges: Vec<CidrRange> = ranges.collect();
-    builder.add_chains(&[], default_cluster(mesh, namespace));
+    // Envoy cannot tell a `tcp` host from the port's other servers, and must not bypass its gateway.
+    let hides_gateway = builder.targets.iter().any(|target| {
+        let protocol = target.port.app_protocol;
+        target.gateway().is_some() && !protocol.is_http() && !protocol.is_tls()
+    });
+    if hides_gateway {
+        builder.add_chains(&[], BLACKHOLE);
+    } else {
+        builder.add_chains(&[], default_cluster(mesh, namespace));
+    }
     if !ranges.is_empty() {
         builder.add_chains(&ranges, PASSTHROUGH);
     }
@@ -127,8 +136,11 @@ impl ChainBuilder<'_> {
         };
         let mut claimed = BTreeSet::new();
         for target in self.targets.clone() {
-            for host in target.spec.exact_hosts() {
-                if target.port.app_protocol.is_tls() && claimed.insert(host) {
+            for host in &target.spec.hosts {
+                // A wildcard's cluster has no endpoints, which keeps its traffic from bypassing a
+                // gateway.
+                let is_listed = !host.starts_with('*') || target.gateway().is_some();
+                if target.port.app_protocol.is_tls() && is_listed && claimed.insert(host) {
                     let cluster = cluster::name(target, host);
                     let by_sni = FilterChainMatch {
                         server_names: vec![host.to_owned()],

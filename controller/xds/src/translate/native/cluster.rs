@@ -27,11 +27,12 @@ pub(super) fn translate(
     mesh.service_port(&port.service, port.port)?;
     let (mut policy, external) = (policy(mesh, port), super::egress::cluster(mesh, port));
     super::remote::adjust_ejection(mesh, port, &mut policy);
-    // The only endpoint of an external cluster stands for many servers, so it is never ejected.
+    // An endpoint of an external cluster stands for many servers, so it is never ejected.
     policy.ejection = policy.ejection.filter(|_| external.is_none());
     let tls = mesh.service_tls_policy(&port.service, port.port);
     let extras = Destination {
         external,
+        egress_gateway: super::egress::gateway(mesh, port),
         slow_start: policy.balancer.slow_start.map(duration),
         affinity_timeout: policy.affinity_timeout.map(duration),
         gateway_tls: tls.map(|tls| service_tls(mesh, tls)),

@@ -2,6 +2,7 @@
 //! `shard` has its HTTP routes. Private keys are in neither.
 
 mod connections;
+mod egress;
 mod shard;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,6 +77,7 @@ fn gateway_listener(mesh: &Mesh, name: Arc<str>, gateway: &ResolvedGateway) -> T
         is_backend_certificate_invalid: matches!(backend, BackendCertificate::Invalid),
         addresses: addresses.map(ToString::to_string).collect(),
         acme_challenges: acme_challenges(gateway),
+        egress_services: egress::services(mesh, gateway),
     };
     let listener = Listener {
         name: name.to_string(),
@@ -121,6 +123,7 @@ fn listener_message(
         ListenerProtocol::TlsTerminate => Protocol::TlsTerminate,
         ListenerProtocol::Tcp => Protocol::Tcp,
         ListenerProtocol::Peering => Protocol::Peering,
+        ListenerProtocol::Egress => return None,
     };
     let mut exported_clusters = Vec::new();
     if protocol == Protocol::Peering {

@@ -2,7 +2,7 @@
 
 use xds_api::gateway::service_account;
 
-use controller_model::{Mesh, Name, in_namespace};
+use controller_model::{Instance, Mesh, Name, in_namespace};
 
 /// Returns the SPIFFE ID of a Gateway's proxies.
 pub fn gateway_identity(mesh: &Mesh, gateway: &Name) -> String {
@@ -16,10 +16,15 @@ pub fn served_gateway<'a>(mesh: &'a Mesh, namespace: &str, identity: &str) -> Op
     gateways.find(|name| gateway_identity(mesh, name) == identity)
 }
 
+/// Returns a Gateway's proxies.
+pub(crate) fn replicas<'a>(mesh: &'a Mesh, gateway: &'a Name) -> impl Iterator<Item = &'a Instance> {
+    let identity = gateway_identity(mesh, gateway);
+    let all = in_namespace(mesh.instances(), &gateway.namespace).map(|(_, entry)| &entry.instance);
+    all.filter(move |instance| instance.identity == identity)
+}
+
 /// Counts a Gateway's ready proxies.
 pub(crate) fn ready_replicas(mesh: &Mesh, gateway: &Name) -> u32 {
-    let identity = gateway_identity(mesh, gateway);
-    let ready = in_namespace(mesh.instances(), &gateway.namespace)
-        .filter(|(_, entry)| entry.instance.identity == identity && entry.instance.is_healthy());
+    let ready = replicas(mesh, gateway).filter(|instance| instance.is_healthy());
     u32::try_from(ready.count()).unwrap_or(u32::MAX)
 }

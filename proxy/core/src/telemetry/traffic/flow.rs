@@ -3,6 +3,7 @@
 use crate::telemetry::metrics::Direction;
 use crate::telemetry::record::{Outcome, Record, RecordKind};
 use hashbrown::Equivalent;
+use proxy_rules::snapshot::EXTERNAL_SUFFIX;
 use std::hash::{Hash, Hasher};
 use std::net::IpAddr;
 use std::ops::Deref;
@@ -60,15 +61,25 @@ impl<'a> FlowKey<&'a str> {
 
     pub(super) fn with_outcome(record: &'a Record, outcome: Outcome) -> Self {
         let (peer, is_outbound) = (record.peer(), record.direction == Direction::Outbound);
-        let workload = record.server_workload.as_ref();
+        let mut workload = record.server_workload.as_ref();
+        let mut identity = peer.identity.as_deref();
+        let mut address = peer.address.map(|address| address.ip().to_canonical());
+        // An egress gateway only relays, so the flow's server is the external host.
+        let is_external = |backend: &str| backend.contains(EXTERNAL_SUFFIX);
+        if record.host.is_some()
+            && identity.is_some()
+            && record.backend.as_deref().is_some_and(is_external)
+        {
+            (workload, identity, address) = (None, None, None);
+        }
         Self {
             direction: record.direction,
             kind: record.kind,
             outcome,
             is_mtls: peer.identity.is_some(),
             is_reported_by_server: record.is_reported_by_server,
-            identity: peer.identity.as_deref(),
-            address: peer.address.map(|address| address.ip().to_canonical()),
+            identity,
+            address,
             workload: workload.map(|(namespace, name)| (&**namespace, &**name)),
             host: record.host.as_deref(),
             port: record.server.address.map_or(0, |address| address.port()),

@@ -32,6 +32,7 @@ fn translates_every_field() {
         last_connect_timeout: Some(seconds(10)),
         sidecars_originate_tls: false,
         closes_connections: false,
+        egress_gateway: None,
         opaque_needs_healthy: false,
     });
     message.outlier_detection = Some(cds::OutlierDetection {

@@ -78,7 +78,9 @@ fn host_cluster(mesh: &Mesh, name: &str) -> Option<Cluster> {
     let mut hosts = target.spec.exact_hosts();
     let host = hosts.find(|host| requested.is_none_or(|requested| requested == *host));
     let (policy, tls) = (policy(mesh, &port), originated_tls(mesh, target));
-    let is_usable = tls.as_ref().is_none_or(|tls| tls.roots.is_some());
+    // Envoy cannot use an egress gateway, and must not bypass it.
+    let is_usable =
+        target.gateway().is_none() && tls.as_ref().is_none_or(|tls| tls.roots.is_some());
     let Some(host) = host.filter(|_| is_usable) else {
         // Without endpoints, every request fails.
         return Some(base_cluster(name, DiscoveryType::Static));

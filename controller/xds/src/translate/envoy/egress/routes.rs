@@ -57,8 +57,8 @@ pub(crate) fn translate(mesh: &Mesh, name: &Arc<str>) -> Option<TranslatedResour
                 let cluster = cluster::name(target, host);
                 clusters.insert(cluster.as_str().into());
                 with_cluster(routes.clone(), &own.to_string(), &cluster)
-            } else if mesh.tls_policy(target).is_some() {
-                // Envoy cannot resolve a wildcard, and must not send these requests in plaintext.
+            } else if mesh.tls_policy(target).is_some() || target.gateway().is_some() {
+                // Envoy cannot resolve a wildcard, and must not pass these requests through.
                 vec![respond(UNAVAILABLE)]
             } else {
                 continue;
