@@ -139,6 +139,8 @@
     - {name: requests, tier: full, tests: [kubernetes::routes::requests_follow_the_routes_and_each_status_matches]}
     # In CI, kubernetes::injection admits pods without a quorum.
     - {name: outage, tier: full, tests: [kubernetes::outage]}
+    # In CI, core/telemetry and core/hosts cover these on hosts.
+    - {name: platform, tier: full, tests: [kubernetes::platform]}
     - {name: older-crds, tier: full, tests: [kubernetes::routes::an_older_gateway_api_is_read_and_its_upgrade_is_detected]}
     - {name: others, tier: full, tests: [kubernetes::*::full_tier]}
 
@@ -197,6 +199,7 @@
         - mesh::routing::services::an_envoy_uses_only_healthy_endpoints_however_few_they_are
         - mesh::traffic::egress::envoy_reaches_only_listed_hosts
         - mesh::traffic::egress::envoy_serves_the_mesh_while_its_name_server_is_silent
+        - mesh::traffic::egress::gateway::generated::envoy_fails_closed_as_apply_and_why_say
     - {name: envoy-transparency, tests: [mesh::clients::envoy_transparency]}
     - name: clients
       tests:

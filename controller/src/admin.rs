@@ -12,7 +12,6 @@ mod cluster;
 mod backends;
 mod usage;
 mod hosts;
-mod maintenance;
 mod finalization;
 mod enforcement;
 mod health;

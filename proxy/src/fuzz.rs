@@ -162,7 +162,8 @@ fn dns(input: &[u8]) {
 }
 
 fn envoy_stats(input: &[u8]) {
-    proxy_core::telemetry::metrics::parse_envoy_stats(&String::from_utf8_lossy(input));
+    use proxy_core::telemetry::metrics::{Metrics, parse_envoy_stats};
+    parse_envoy_stats(&String::from_utf8_lossy(input), &Metrics::new());
 }
 
 /// Checks that the trace context of a forwarded request is the one that the proxy intended.

@@ -21,6 +21,7 @@ mod traffic;
 mod shares;
 mod reporting;
 mod persist;
+mod preload;
 mod state;
 mod stream;
 #[cfg(test)]

@@ -68,6 +68,35 @@ spec:
               fallback:
                 description: "Applies this `Allow` policy only to ports that no ordinary `Allow` policy covers. A fallback with a `selector` also replaces those without one. Default: `false`."
                 type: boolean
+              namespaceSelector:
+                description: "Applies a policy of `maille-system` to the selected namespaces, or with `{}` to all. Such an `Allow` policy only adds access. Default: the policy's own namespace."
+                properties:
+                  matchExpressions:
+                    description: "Requirements that a namespace must all meet. Default: none."
+                    items:
+                      properties:
+                        key:
+                          description: The key of the label.
+                          type: string
+                        operator:
+                          description: "`In`, `NotIn`, `Exists` or `DoesNotExist`."
+                          type: string
+                        values:
+                          description: "The values for `In` and `NotIn`. Default: none."
+                          items:
+                            type: string
+                          type: array
+                      required:
+                      - key
+                      - operator
+                      type: object
+                    type: array
+                  matchLabels:
+                    additionalProperties:
+                      type: string
+                    description: "Labels that a namespace must all have. Each has `kubernetes.io/metadata.name`. Default: none."
+                    type: object
+                type: object
               ports:
                 description: "Restricts the policy to these ports of the workloads, by number or by the name that each workload gives the port. Without `selector`, it covers them in the whole namespace. Mutually exclusive with `targetRef`. Default: all ports."
                 items:

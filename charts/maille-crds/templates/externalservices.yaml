@@ -48,6 +48,22 @@ spec:
             type: object
           spec:
             properties:
+              gateway:
+                description: "The Gateway through which the traffic to `hosts` leaves. It needs a listener with the protocol `maille.dev/egress`. Default: each sidecar connects to the hosts itself."
+                properties:
+                  name:
+                    description: The name of the Gateway.
+                    maxLength: 253
+                    pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                    type: string
+                  namespace:
+                    description: "The namespace of the Gateway. Default: that of the ExternalService."
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - name
+                type: object
               hosts:
                 description: "The DNS names of the servers. `*.example.com` matches all subdomains. The sidecar resolves the name itself, and ignores the address that the application chose. Default: none."
                 items:

@@ -121,6 +121,15 @@ spec:
                 description: "The time after which an HTTP connection without requests is closed. Default: `75s`."
                 pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
                 type: string
+              image:
+                description: "Holds the pods at one version while the control plane is upgraded. Default: they follow it."
+                properties:
+                  tag:
+                    description: A tag of the installation's `maille-proxy` repository.
+                    type: string
+                required:
+                - tag
+                type: object
               imagePullSecrets:
                 description: "The credentials for the proxy's image. Default: none."
                 items:
@@ -149,6 +158,14 @@ spec:
                 - PreferDualStack
                 - RequireDualStack
                 type: string
+              loadBalancerClass:
+                description: "The implementation of a `LoadBalancer` Service. Kubernetes cannot change it for an existing one. Default: the cluster's."
+                type: string
+              loadBalancerSourceRanges:
+                description: "The clients that the load balancer admits, if it supports that. Default: all."
+                items:
+                  type: string
+                type: array
               maxConnections:
                 description: "The limit on open client connections, for each proxy. Default: 20000."
                 maximum: 10000000
@@ -167,6 +184,11 @@ spec:
               preservePaths:
                 description: "Whether backends get the repeated slashes and the escapes of a path as the client sent them. Routes and policies still see the normalized path. Default: `false`."
                 type: boolean
+              priorityClassName:
+                description: "The pods' PriorityClass. Those of the system are not allowed. Default: none."
+                maxLength: 253
+                pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                type: string
               proxyProtocol:
                 description: "Whether every connection must start with a PROXY protocol header, of version 1 or 2. Default: `false`."
                 type: boolean

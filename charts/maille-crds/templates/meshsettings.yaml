@@ -48,6 +48,11 @@ spec:
               accessLog:
                 description: "Access logging. Sidecars log each inbound request and opaque connection to standard output. Default: none."
                 properties:
+                  fields:
+                    description: "The only fields of the `json` format, such as `time` and `status`. Default: all."
+                    items:
+                      type: string
+                    type: array
                   format:
                     description: "The access log format. `none` disables the log. Default: `none`."
                     enum:
@@ -55,6 +60,16 @@ spec:
                     - apache
                     - json
                     type: string
+                  headers:
+                    description: "At most 16 request headers that the `json` format adds. `x-tenant` becomes the field `header_x_tenant`. The values of credentials and of queries are hidden. Default: none."
+                    items:
+                      maxLength: 256
+                      pattern: ^[-!#$%&'*+.^_`|~0-9A-Za-z]+$
+                      type: string
+                    type: array
+                  outbound:
+                    description: "Whether the `json` format also has the calls that a workload makes. Default: false."
+                    type: boolean
                   overrides:
                     description: "Formats for parts of the mesh. An override with labels takes precedence over one for a whole namespace. A setting on a Workload or pod takes precedence over both. Default: none."
                     items:
@@ -303,6 +318,24 @@ spec:
                     description: "The certificates of CAs or of self-signed servers, in PEM. They are trusted in addition to the system's roots. Default: none."
                     type: string
                 type: object
+              metrics:
+                description: "The buckets and labels of the proxies' metrics. Default: the defaults of its fields."
+                properties:
+                  buckets:
+                    description: "The upper bounds of the latency histograms, ascending, and at most 32. A change resets the histograms. Default: 17 bounds from 1 ms to 30 s."
+                    items:
+                      pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
+                      type: string
+                    type: array
+                  labels:
+                    description: "The keys of at most 8 workload labels that each series has. `app.kubernetes.io/version` becomes `label_app_kubernetes_io_version`. Default: none."
+                    items:
+                      type: string
+                    type: array
+                  zone:
+                    description: "Whether each series has the workload's zone, in the label `zone`. Default: false."
+                    type: boolean
+                type: object
               mtls:
                 description: "The mutual TLS (mTLS) mode, which controls whether plaintext is accepted. Default: permissive."
                 properties:
@@ -316,6 +349,9 @@ spec:
                     description: "Modes for parts of the mesh. The most specific override wins: ports, then labels, then namespace. Default: none."
                     items:
                       properties:
+                        allNamespaces:
+                          description: "Applies the override to its `ports` in every namespace. An override that names a namespace wins a tie. Default: `false`."
+                          type: boolean
                         matchLabels:
                           additionalProperties:
                             type: string
@@ -328,7 +364,7 @@ spec:
                           - Strict
                           type: string
                         namespace:
-                          description: The namespace to which the override applies.
+                          description: "The namespace to which the override applies. Required without `allNamespaces`. Default: none."
                           maxLength: 63
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
@@ -340,7 +376,6 @@ spec:
                             type: integer
                           type: array
                       required:
-                      - namespace
                       - mode
                       type: object
                     type: array

@@ -98,7 +98,7 @@ spec:
                   type: object
                 type: array
               scope:
-                description: "The Services that the workload calls besides its `upstreams`, each as `NAME`, `NAMESPACE/NAME`, `NAMESPACE/*`, or `./*` for its own namespace. Its Envoy gets only those, and refuses connections to others. Other proxies ignore it. Default: all Services."
+                description: "The Services that the workload calls besides its `upstreams`, each as `NAME`, `NAMESPACE/NAME`, `NAMESPACE/*`, or `./*` for its own namespace. Its Envoy gets only those, and refuses connections to others. Maille's sidecar preloads them, and can still call others. Default: all Services for Envoy, and its own namespace for Maille's sidecar."
                 items:
                   type: string
                 type: array

@@ -8,7 +8,7 @@ use cli_core::args::duration;
 use cli_core::args::filter::{PeerArgs, StatusFilter, parse_path};
 use cli_core::args::namespace::NamespaceArgs;
 use cli_core::args::resource::Resource;
-use xds_api::traffic::{ERROR_REASONS, HISTORY_SECONDS, MAX_TAP_EVENTS_PER_SECOND, WINDOW_SECONDS};
+use xds_api::traffic::{ERROR_REASONS, HISTORY_SECONDS, MAX_TAP_EVENTS_PER_SECOND};
 
 /// `maille stat`
 #[derive(Args, Debug)]
@@ -70,7 +70,7 @@ pub enum AuthzAction {
     /// Print the least-privilege policies that admit the observed traffic.
     ///
     /// Traffic that is denied now stays denied. Review the result: a client that was idle during
-    /// the window is missing. Example: `maille authz suggest -n shop > policies.yaml`
+    /// the window is missing. Example: `maille authz suggest -n shop -t 24h > policies.yaml`
     Suggest(AuthzSuggest),
 }
 
@@ -91,8 +91,9 @@ pub struct AuthzSuggest {
     /// Print the policies in audit mode, in which they deny nothing.
     #[arg(long)]
     pub audit: bool,
-    /// The time window, from 10s to 15m.
-    #[arg(short = 't', long, value_name = "DURATION", default_value = "15m", value_parser = parse_detailed_window)]
+    /// The time window, from 10s to 24h. A client that was last seen over 15 minutes ago gets
+    /// whole ports, because older traffic has no paths.
+    #[arg(short = 't', long, value_name = "DURATION", default_value = "15m", value_parser = parse_window)]
     pub time_window: u32,
 }
 
@@ -175,9 +176,4 @@ pub enum Direction {
 pub(super) fn parse_window(text: &str) -> Result<u32, String> {
     let seconds = Some(duration::seconds(text)?).filter(|it| HISTORY_SECONDS.contains(it));
     seconds.ok_or_else(|| "the window must be from 10s to 24h".to_owned())
-}
-
-fn parse_detailed_window(text: &str) -> Result<u32, String> {
-    let seconds = Some(duration::seconds(text)?).filter(|it| WINDOW_SECONDS.contains(it));
-    seconds.ok_or_else(|| "the window must be from 10s to 15m".to_owned())
 }

@@ -331,7 +331,7 @@ impl Injector {
         if let Some(format) = &settings.access_log {
             annotate(ACCESS_LOG, format);
         }
-        if let (Some(scope), SidecarKind::Envoy) = (&settings.scope, settings.sidecar) {
+        if let Some(scope) = &settings.scope {
             annotate(SCOPE, scope);
         }
         if let Some(text) = original.to_annotation() {

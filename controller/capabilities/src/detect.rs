@@ -284,6 +284,11 @@ pub(super) fn access_log(object: &AnyObject) -> Option<String> {
     is_set.then(|| "spec.accessLog".to_owned())
 }
 
+pub(super) fn outbound_access_log(object: &AnyObject) -> Option<String> {
+    let is_set = matches!(object, AnyObject::MeshSettings(it) if it.spec.access_log.outbound);
+    is_set.then(|| "spec.accessLog.outbound".to_owned())
+}
+
 pub(super) fn tracing(object: &AnyObject) -> Option<String> {
     let AnyObject::MeshSettings(settings) = object else {
         return None;

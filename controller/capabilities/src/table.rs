@@ -247,6 +247,12 @@ features! {
         grpc: Ignored("not applicable to proxyless gRPC"),
         detect: detect::access_log,
     }
+    OutboundAccessLogs {
+        label: "`MeshSettings.accessLog.outbound`",
+        envoy: Ignored("only inbound traffic is logged"),
+        grpc: Ignored("not applicable to proxyless gRPC"),
+        detect: detect::outbound_access_log,
+    }
     Tracing {
         label: "`MeshSettings.tracing`",
         envoy: Partial(

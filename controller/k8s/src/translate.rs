@@ -239,9 +239,10 @@ pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option
     let redirected_ports = pod.annotations().get(REDIRECTED_PORTS_ANNOTATION);
     let redirected_ports =
         redirected_ports.filter(|ports| is_meshed && ports.len() <= MAX_REDIRECTED_PORTS_LEN);
-    let scope = pod.annotations().get(SCOPE).filter(|list| {
-        mesh == MeshMode::Envoy && ServiceScope::parse_list(list, &name.namespace).is_ok()
-    });
+    let scope = pod
+        .annotations()
+        .get(SCOPE)
+        .filter(|list| is_meshed && ServiceScope::parse_list(list, &name.namespace).is_ok());
     Some(Instance {
         addresses: addresses.iter().map(ToString::to_string).collect(),
         labels: labels.into(),
@@ -484,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_envoy_has_a_scope_and_only_a_valid_one() {
+    fn a_sidecar_has_a_scope_only_if_it_is_valid() {
         let scope = |sidecar: &str, list: &str| {
             let observed = read_pod(|pod| {
                 pod["metadata"]["annotations"] = json!({INJECTED: sidecar, SCOPE: list});
@@ -493,7 +494,7 @@ mod tests {
         };
         assert_eq!(scope("envoy", "api, pay/*"), "api, pay/*");
         assert_eq!(scope("envoy", "api.shop"), "");
-        assert_eq!(scope("native", "api"), "");
+        assert_eq!(scope("native", "api"), "api");
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The findings about hosts that need both the policies and the reports of the hosts' proxies.
-//! Pure, except for `pending`.
+//! Pure, except for `maintenance` and `pending`.
 
+pub(super) mod maintenance;
 pub(super) mod pending;
 
 use std::collections::BTreeMap;
@@ -164,7 +165,10 @@ impl<'a> Hosts<'a> {
             let mut targets = self.mesh.external_targets(&name.namespace);
             targets.dedup_by_key(|target| target.name);
             for target in targets.iter().filter(|it| it.gateway().is_some()) {
-                bypassing.entry(target.name).or_default().push(name.to_string());
+                bypassing
+                    .entry(target.name)
+                    .or_default()
+                    .push(name.to_string());
             }
         }
         let gaps = bypassing.into_iter().filter_map(|(service, found)| {

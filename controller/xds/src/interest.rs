@@ -118,6 +118,7 @@ const fn affects_every_envoy(key: &InvalidationKey) -> bool {
         | InvalidationKey::TrustRoots
         | InvalidationKey::ClusterIps => true,
         InvalidationKey::Workload(_)
+        | InvalidationKey::Preload(_)
         | InvalidationKey::Gateway(_)
         | InvalidationKey::GatewayRoutes(_)
         | InvalidationKey::GatewayShard(..) => false,

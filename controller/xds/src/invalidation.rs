@@ -14,6 +14,7 @@ pub(crate) use self::change_set::{AffectedNames, ChangeSet};
 pub use self::key::InvalidationKey;
 pub(crate) use self::key::NamePattern;
 use super::translate::envoy_filters_in_use;
+use super::translate::native::preload;
 use controller_model::policies::egress::external_name;
 use controller_model::{
     Affected, Instance, Kind, Mesh, MeshChange, Name, ObjectKey, Rollout, in_namespace,
@@ -59,6 +60,7 @@ impl Invalidation {
             InvalidationKey::Pod(..)
             | InvalidationKey::Routes(_)
             | InvalidationKey::Workload(_)
+            | InvalidationKey::Preload(_)
             | InvalidationKey::Gateway(_)
             | InvalidationKey::GatewayRoutes(_)
             | InvalidationKey::GatewayShard(..)
@@ -185,6 +187,7 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
     rate_limits::add_workloads(&meshes, &mut keys);
     backend_tls::add_clusters(&meshes, &mut keys);
     peering::add_import_endpoints(&meshes, &mut keys);
+    add_preload_lists(&meshes, &mut keys);
     // Envoy's egress listeners and routes combine the routes of several external services.
     let is_external = |key: &InvalidationKey| match key {
         InvalidationKey::Routes(service) => external_name(service).is_some(),
@@ -194,6 +197,21 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
         return Invalidation::All;
     }
     Invalidation::Keys(keys)
+}
+
+/// Adds the lists of the changed Services whose listeners have other names now. Other changes must
+/// not wake every sidecar of the namespace.
+fn add_preload_lists(meshes: &[&Mesh; 2], keys: &mut Keys) {
+    let mut renamed = Vec::new();
+    for key in keys.iter() {
+        if let InvalidationKey::Service(service) = key {
+            let [before, after] = meshes.map(|mesh| preload::entry(mesh, service));
+            if before != after {
+                renamed.push(InvalidationKey::Preload(service.clone()));
+            }
+        }
+    }
+    keys.extend(renamed);
 }
 
 /// Returns whether a Secret or a ConfigMap has credentials for an external service.

@@ -100,6 +100,10 @@ pub(crate) enum ListenerName {
     Host(Name),
     /// `instances/<service>.<namespace>`.
     Instances(Name),
+    /// `preload/<namespace>`.
+    PreloadedNamespace(String),
+    /// `preload/<namespace>/<service>`.
+    PreloadedService(Name),
     /// `outbound/<namespace>/<workload>`: receives an Envoy's redirected connections.
     Outbound(Name),
     /// `up/<namespace>/<workload>/<ip>:<port>`: an explicit listener of an Envoy.
@@ -128,6 +132,10 @@ impl ListenerName {
             }
             "host" => Self::Host(parse_host(rest).or_else(|| parse_derived(rest, IMPORT_SUFFIX))?),
             "instances" => Self::Instances(parse_host(rest)?),
+            "preload" => match rest.split_once('/') {
+                Some((namespace, service)) => Self::PreloadedService(Name::new(namespace, service)),
+                None => Self::PreloadedNamespace(rest.to_owned()),
+            },
             "outbound" => {
                 let (namespace, workload) = rest.split_once('/')?;
                 Self::Outbound(Name::new(namespace, workload))
@@ -168,6 +176,8 @@ impl ListenerName {
             }
             Self::Host(service) => format!("host/{}.{}", service.name, service.namespace),
             Self::Instances(service) => format!("instances/{}.{}", service.name, service.namespace),
+            Self::PreloadedNamespace(namespace) => format!("preload/{namespace}"),
+            Self::PreloadedService(service) => format!("preload/{service}"),
             Self::Outbound(workload) => format!("outbound/{workload}"),
             Self::Upstream(workload, listen) => format!("up/{workload}/{listen}"),
             Self::Target(ServicePortRef { service, port }) => {

@@ -317,6 +317,9 @@ impl ProxyPair {
         self.server.change(|snapshot| {
             let mut inbound = InboundResource::clone(snapshot.inbound.as_ref().unwrap());
             inbound.access_log = Some(Arc::new(AccessLogConfig {
+                fields: Vec::new(),
+                headers: Vec::new(),
+                logs_outbound: false,
                 format,
                 logged_parameters: Some(vec!["b".to_owned()]),
             }));
@@ -400,6 +403,8 @@ pub(crate) fn server_snapshot(protocol: Protocol) -> Snapshot {
         rejects_versionless_requests: true,
         listening: Default::default(),
         loopback_requires_mtls: true,
+        preload: Vec::new(),
+        metrics: None,
         ports: HashMap::new(),
         default: Arc::new(port),
         upstreams: Vec::new(),
@@ -428,6 +433,8 @@ pub(crate) fn client_snapshot(
         rejects_versionless_requests: true,
         listening: Default::default(),
         loopback_requires_mtls: true,
+        preload: Vec::new(),
+        metrics: None,
         ports: HashMap::new(),
         default: server_snapshot(Protocol::Detect)
             .inbound

@@ -38,7 +38,7 @@ pub struct WorkerContext {
     pub limiter: RateLimiter,
     /// The endpoints of the clients with session affinity.
     pub affinities: Affinities,
-    /// The access log of inbound traffic.
+    /// The access log.
     pub access_log: AccessLog,
     /// The spawner of connection tasks.
     pub tasks: Tasks,
@@ -84,7 +84,18 @@ impl WorkerContext {
     /// Starts recording a connection to `service`, which is empty if that is unknown.
     pub(crate) fn record_connection(&self, direction: Direction, service: &str) -> Box<Recorder> {
         let record = Record::new(direction, RecordKind::Connection, service.into());
-        Recorder::connection(record, &self.metrics, &self.traffic)
+        let mut recorder = Recorder::connection(record, &self.metrics, &self.traffic);
+        if direction == Direction::Outbound {
+            self.log_outbound(&mut recorder);
+        }
+        recorder
+    }
+
+    /// Makes the access log include a call of the workload, if it logs those.
+    pub(crate) fn log_outbound(&self, recorder: &mut Recorder) {
+        if let Some(config) = self.snapshot(|snapshot| snapshot.outbound_log().cloned()) {
+            recorder.log_to(&self.access_log, &config);
+        }
     }
 
     /// Records traffic that was rejected before it could be routed or authorized.

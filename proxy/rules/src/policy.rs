@@ -204,7 +204,10 @@ pub fn for_host(port: &InboundPort, host: &str) -> InboundPort {
         headers::matches_host(Some(host), &HeaderMap::new(), list, Interpretations::All)
     };
     let mut port = port.clone();
-    port.default_deny |= port.rules.iter().any(|rule| rule.action == RuleAction::Allow);
+    port.default_deny |= port
+        .rules
+        .iter()
+        .any(|rule| rule.action == RuleAction::Allow);
     port.rules.retain_mut(|rule| {
         let hosts = std::mem::take(&mut rule.conditions.hosts);
         let not_hosts = std::mem::take(&mut rule.conditions.not_hosts);

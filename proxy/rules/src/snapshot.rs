@@ -23,21 +23,22 @@ pub use cluster::{
     MeshAddress, MeshProtocol, OutlierConfig, RemoteRoute, RetryBudget,
 };
 pub use egress::{
-    EXTERNAL_SUFFIX, EgressGateway, EgressMode, EgressPolicy, ExternalCluster, HostSource, OriginationCertificate,
-    TlsOrigination, normalize_host,
+    EXTERNAL_SUFFIX, EgressGateway, EgressMode, EgressPolicy, ExternalCluster, HostSource,
+    OriginationCertificate, TlsOrigination, normalize_host,
 };
 pub(crate) use egress::{ExternalPort, HostPatterns};
 pub use fault::{Faults, InjectedFailure};
 pub use gateway::{
     AcmeChallenge, CertificateHeaders, ClientLimit, ClientValidation, Compression, ConnectionRoute,
-    ContentCoding, CorsHeaders, EgressService, ErrorPages, FixedResponse, Gateway, GatewayCertificate,
-    GatewayEdge, GatewayListener, GatewayPolicy, GatewayPort, GatewaySnapshot, GroupRewrite,
-    HttpPolicy, ListenerProtocol, RuleScope, Shard, VirtualHost, specificity,
+    ContentCoding, CorsHeaders, EgressService, ErrorPages, FixedResponse, Gateway,
+    GatewayCertificate, GatewayEdge, GatewayListener, GatewayPolicy, GatewayPort, GatewaySnapshot,
+    GroupRewrite, HttpPolicy, ListenerProtocol, RuleScope, Shard, VirtualHost, specificity,
 };
 pub(crate) use inbound::CertificateRule;
 pub use inbound::{
     AccessLogConfig, AccessLogFormat, ExplicitListener, HeaderRule, InboundPort, InboundResource,
-    MILLION, MeshListening, MtlsMode, Pattern, Rule, RuleAction, RuleConditions, TracingConfig,
+    LoggedHeader, MILLION, MeshListening, MetricsConfig, MtlsMode, Pattern, Rule, RuleAction,
+    RuleConditions, TracingConfig,
 };
 pub(crate) use listener::SniRoute;
 pub use listener::{
@@ -132,6 +133,12 @@ impl Snapshot {
     /// Returns the workload's tracing config, or `None` if tracing is off.
     pub fn tracing(&self) -> Option<&Arc<TracingConfig>> {
         self.inbound.as_ref()?.tracing.as_ref()
+    }
+
+    /// Returns the access log config, if the workload's own calls are logged.
+    pub fn outbound_log(&self) -> Option<&Arc<AccessLogConfig>> {
+        let config = self.inbound.as_ref()?.access_log.as_ref();
+        config.filter(|config| config.logs_outbound)
     }
 
     /// Returns the checks of all inbound ports, listeners and routes. A check may be repeated.

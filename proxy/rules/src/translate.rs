@@ -27,6 +27,7 @@ use crate::snapshot::{
 };
 use bytes::Bytes;
 use std::sync::Arc;
+use xds_api::maille::v1;
 use xds_api::type_url::TypeUrl;
 
 /// A translated resource.
@@ -35,6 +36,7 @@ pub enum ResourceValue {
     Inbound(Arc<InboundResource>),
     Host(Arc<Host>),
     Instances(Arc<ServiceInstances>),
+    Preload(Arc<v1::Preload>),
     Listener(Arc<Listener>),
     Routes(Arc<Routes>),
     Cluster(Arc<Cluster>),
@@ -61,11 +63,14 @@ pub fn translate(
         TypeUrl::Listener if name.starts_with(INSTANCES_PREFIX) => {
             ResourceValue::Instances(listener::instances(name, body)?.into())
         }
+        TypeUrl::Listener if name.starts_with("preload/") => {
+            ResourceValue::Preload(listener::preload(name, body)?.into())
+        }
         TypeUrl::Listener if name.starts_with("out/") => {
             ResourceValue::Listener(listener::outbound(name, body)?.into())
         }
         TypeUrl::Listener => {
-            let text = "a listener name must start with `in/`, `host/`, `instances/` or `out/`";
+            let text = "a listener name must start with `in/`, `host/`, `instances/`, `preload/` or `out/`";
             return Err(ValidationError::new(text));
         }
         TypeUrl::Route => ResourceValue::Routes(route::translate(name, body)?.into()),

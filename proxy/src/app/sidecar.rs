@@ -70,7 +70,15 @@ pub(super) fn start(
             conditions.certificate,
             conditions.configuration,
         );
-        workload.tasks.spawn(readiness_task);
+        let xds = workload.xds.clone();
+        let is_sidecar = gateway.is_none();
+        workload.tasks.spawn(async move {
+            readiness_task.await;
+            // Only now, so that it cannot delay readiness. A gateway has its routes' backends.
+            if is_sidecar {
+                xds.start_preloading();
+            }
+        });
         workload.start_reporting();
     }
     DataPath::new(&components, multiple)?.start(&drain, listeners)?;

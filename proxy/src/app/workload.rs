@@ -113,6 +113,7 @@ impl RunningWorkload {
             redirection: host_rules.status.clone(),
         };
         let xds = xds::start(settings, identity.clone(), publish, tasks);
+        tasks.spawn_until_stopped(configure_metrics(metrics.clone(), xds.snapshots().clone()));
         let traffic = TrafficMonitor::default();
         let observed = traffic.clone();
         metrics.observe_activity(move || observed.activity());
@@ -295,5 +296,20 @@ pub(super) fn xds_workload(config: &Config) -> xds::WorkloadInfo {
         namespace: config.workload.namespace.to_string(),
         name: config.workload.name.to_string(),
         locality: config.workload.locality.clone(),
+    }
+}
+
+/// Applies the mesh's settings to a workload's metrics, until the xDS client stops.
+async fn configure_metrics(metrics: Metrics, mut snapshots: watch::Receiver<Arc<Snapshot>>) {
+    let mut applied = None;
+    loop {
+        let inbound = snapshots.borrow_and_update().inbound.clone();
+        if let Some(inbound) = inbound.filter(|it| it.metrics != applied) {
+            applied.clone_from(&inbound.metrics);
+            metrics.configure(&applied.clone().unwrap_or_default());
+        }
+        if snapshots.changed().await.is_err() {
+            return;
+        }
     }
 }

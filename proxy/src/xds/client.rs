@@ -4,6 +4,7 @@ use super::deferred_ack::DeferredAck;
 use super::disk::ConfigCache;
 use super::gateway::{GatewayEvent, GatewayState, GatewayStream, KeyBackup};
 use super::persist::{Persister, SAVE_DELAY, SAVE_INDEX_DELAY};
+use super::preload::{self, Discovery};
 use super::resolver::{XdsHandle, XdsStatus};
 use super::state::XdsState;
 use super::stream::{IDLE_TIMEOUT, XdsConnection, XdsStreamError, open, recv, send, sleep_until};
@@ -383,6 +384,8 @@ impl ClientTask {
         let mut inbound_status = xds.shared.inbound_status.subscribe();
         // No earlier stream may have responded to a request.
         inbound_status.mark_changed();
+        let mut preloading = xds.shared.preloading.subscribe();
+        preloading.mark_changed();
         // A gateway's ACKs that wait until its policies would outlive a crash.
         let mut unsaved_acks: Vec<DeltaDiscoveryRequest> = Vec::new();
         loop {
@@ -415,6 +418,7 @@ impl ClientTask {
                 }
                 () = xds.shared.wakeup.notified() => self.sync_subscriptions(requests).await?,
                 () = sleep_until(self.paused_until) => self.sync_subscriptions(requests).await?,
+                Ok(()) = preloading.changed() => self.preload(),
                 Ok(()) = inbound_status.changed() => {
                     let status = *inbound_status.borrow_and_update();
                     match status {
@@ -471,7 +475,7 @@ impl ClientTask {
         let names = response.resources.iter().map(|entry| entry.name.as_str());
         for name in names.filter(|name| name.starts_with("out/")) {
             // If the table is full, the listener is skipped and requested on first use.
-            self.xds.shared.subscriptions.subscribe(name);
+            self.xds.shared.subscriptions.adopt(name);
         }
     }
 
@@ -518,6 +522,9 @@ impl ClientTask {
         if outcome.changed {
             self.persister.schedule(SAVE_DELAY);
             self.pin_upstreams();
+            if !outcome.found.is_empty() {
+                self.preload();
+            }
         } else if self.state.version() != before {
             self.persister.schedule(SAVE_INDEX_DELAY);
         }
@@ -611,6 +618,22 @@ impl ClientTask {
         let external = egress.flat_map(|policy| policy.with_hosts());
         let targets = targets.chain(external.map(|port| Arc::clone(&port.listener)));
         self.xds.shared.subscriptions.pin(targets);
+        self.xds.shared.wakeup.notify_one();
+    }
+
+    /// Subscribes to the Services that the workload is likely to call, once the sidecar wants that.
+    fn preload(&self) {
+        let snapshot = self.xds.current();
+        let is_wanted = *self.xds.shared.preloading.borrow();
+        let Some(inbound) = snapshot.inbound.as_ref().filter(|_| is_wanted) else {
+            return;
+        };
+        let discovery = match self.settings.digest {
+            Some(_) => Discovery::SidecarDns,
+            None => Discovery::ClusterDns,
+        };
+        let names = preload::names(&inbound.preload, self.state.store(), discovery);
+        self.xds.shared.subscriptions.preload(names);
         self.xds.shared.wakeup.notify_one();
     }
 

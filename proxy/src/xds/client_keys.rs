@@ -153,7 +153,10 @@ fn key_ids(snapshot: &Snapshot, held: &EncodedKeys) -> Option<BTreeSet<String>> 
     snapshot.inbound.as_ref()?;
     let clusters = snapshot.clusters.values();
     let own = clusters.filter_map(|cluster| cluster.external.as_ref());
-    let served = snapshot.gateway.iter().flat_map(|it| &it.gateway.egress_services);
+    let served = snapshot
+        .gateway
+        .iter()
+        .flat_map(|it| &it.gateway.egress_services);
     let servers = own.chain(served.map(|service| &service.servers));
     let settings = servers.filter_map(|servers| servers.tls.as_ref());
     let certificates = settings.filter_map(|tls| tls.client_certificate.as_ref());

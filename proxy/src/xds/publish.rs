@@ -137,8 +137,9 @@ impl SnapshotBuilder<'_> {
             (None, TypeUrl::Route) => drop(next.routes.remove(name)),
             (None, TypeUrl::Cluster) => drop(next.clusters.remove(name)),
             (None, TypeUrl::Endpoints) => drop(next.endpoints.remove(name)),
-            // Listeners and Gateways are updated last. Trust roots are never removed.
-            (Some(ResourceValue::Listener(_)), _)
+            // Listeners and Gateways are updated last. Trust roots are never removed, and
+            // only the client reads the lists to preload.
+            (Some(ResourceValue::Listener(_) | ResourceValue::Preload(_)), _)
             | (Some(ResourceValue::Gateway(_) | ResourceValue::Shard(_)), _)
             | (None, TypeUrl::Secret | TypeUrl::Extension) => {}
         }

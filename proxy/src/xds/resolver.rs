@@ -58,6 +58,8 @@ pub(super) struct XdsShared {
     pub(super) connection: watch::Sender<Option<XdsConnection>>,
     pub(super) inbound_status: watch::Sender<InboundStatus>,
     pub(super) subscriptions: Subscriptions,
+    /// Whether to fetch Services before their first use.
+    pub(super) preloading: watch::Sender<bool>,
     /// Wakes the client task when the subscriptions change.
     pub(super) wakeup: Notify,
     /// A response counter, which wakes pending lookups.
@@ -110,6 +112,11 @@ impl XdsHandle {
     /// Returns the bind status of the Gateway's ports.
     pub(crate) fn gateway_ports(&self) -> &GatewayPorts {
         &self.shared.gateway_ports
+    }
+
+    /// Starts fetching the Services that the workload is likely to call.
+    pub(crate) fn start_preloading(&self) {
+        self.shared.preloading.send_replace(true);
     }
 
     /// Returns the number of on-demand subscriptions.

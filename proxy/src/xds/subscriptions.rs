@@ -20,6 +20,9 @@ const MAX_INSTANCE_LISTS: usize = 1_024;
 /// only dead endpoints would trigger one.
 const REVALIDATE_COOLDOWN: Duration = Duration::from_millis(250);
 
+/// The `last_used` of a name that was preloaded or restored. The clock starts after it.
+const UNUSED: u64 = 0;
+
 /// Other hosts choose the lists of instances through DNS, so those never evict a destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Class {
@@ -62,6 +65,7 @@ enum Freshness {
 
 #[derive(Debug)]
 struct Entry {
+    /// [`UNUSED`] until this process has looked the name up.
     last_used: u64,
     /// Shared with every open connection to this destination.
     in_use: InUse,
@@ -90,6 +94,8 @@ struct Inner {
     entries: HashMap<Arc<str>, Entry>,
     /// The explicit upstreams, which are never evicted.
     pinned: HashSet<Arc<str>>,
+    /// The names that are fetched before their first use. Until then, they are evicted first.
+    preloaded: HashSet<Arc<str>>,
     /// A logical clock that advances on each use.
     clock: u64,
     connected: bool,
@@ -158,12 +164,44 @@ impl Subscriptions {
         SubscriptionState::New
     }
 
+    /// Subscribes to a name that the server has pushed. An update is no use of a known name.
+    pub(super) fn adopt(&self, name: &str) {
+        let is_known = self.locked().entries.contains_key(name);
+        if !is_known {
+            self.subscribe(name);
+        }
+    }
+
+    /// Subscribes to these names as far as there is space. Unsubscribes from those of the previous
+    /// call that are no longer wanted, and were never used.
+    pub(super) fn preload(&self, names: HashSet<Arc<str>>) {
+        let mut guard = self.locked();
+        let inner = &mut *guard;
+        for name in inner.preloaded.difference(&names) {
+            let is_unused = inner
+                .entries
+                .get(name)
+                .is_some_and(|it| it.last_used == UNUSED);
+            if is_unused && !inner.pinned.contains(name) {
+                inner.entries.remove(name);
+                inner.removed.push(name.clone());
+            }
+        }
+        for name in &names {
+            if inner.entries.len() < MAX_SUBSCRIPTIONS && !inner.entries.contains_key(name) {
+                inner.entries.insert(name.clone(), Entry::new(UNUSED));
+                inner.added.push(name.clone());
+            }
+        }
+        inner.preloaded = names;
+    }
+
     /// Adds names from the config cache. They go in the initial request, not through
     /// `take_changes`.
     pub(super) fn restore(&self, names: impl IntoIterator<Item = Arc<str>>) {
         let mut inner = self.locked();
         for name in names.into_iter().take(MAX_SUBSCRIPTIONS) {
-            inner.entries.insert(name, Entry::new(0));
+            inner.entries.insert(name, Entry::new(UNUSED));
         }
     }
 
@@ -380,6 +418,33 @@ mod tests {
         assert_eq!(names.subscribe("out/new"), SubscriptionState::Full);
         assert_eq!(names.subscribe("out/0"), SubscriptionState::Pending);
         assert_eq!(names.take_changes(), SubscriptionChanges::default());
+    }
+
+    #[test]
+    fn a_preloaded_name_stays_only_if_it_is_wanted_or_was_used() {
+        let names = Subscriptions::default();
+        names.preload(["out/used".into(), "out/idle".into(), "out/kept".into()].into());
+        assert_eq!(names.take_changes().added.len(), 3);
+        names.touch("out/used");
+        names.adopt("out/idle");
+        names.preload(["out/kept".into()].into());
+        assert_eq!(names.take_changes().removed, ["out/idle".into()]);
+    }
+
+    #[test]
+    fn a_preloaded_name_evicts_nothing_and_is_evicted_first() {
+        let names = full();
+        names.preload(["out/idle".into()].into());
+        assert_eq!(names.take_changes(), SubscriptionChanges::default());
+
+        let names = Subscriptions::default();
+        names.set_connected(true);
+        for number in 1..MAX_SUBSCRIPTIONS {
+            names.subscribe(&format!("out/{number}"));
+        }
+        names.preload(["out/idle".into()].into());
+        names.subscribe("out/new");
+        assert_eq!(names.take_changes().removed, ["out/idle".into()]);
     }
 
     #[test]

@@ -46,6 +46,7 @@ impl Testbed {
         let empty = Topology {
             pods: 0,
             has_policies: false,
+            preloads: false,
         };
         let api = SimulatedApiServer::start(empty).await?;
         for (plural, object) in estate.kubernetes_objects() {

@@ -7,7 +7,8 @@
 //! commas. `CHURN_SECONDS` sets the length of the steady phase. `BASELINE` adds a run of each size
 //! with other controllers: a directory of binaries, or `released` for the unoptimized build of the
 //! last release that the tests use. That run has no routes and policies, nor has any with
-//! `POLICIES=0`. `CHURN_RATE` sets the pods that are replaced each second.
+//! `POLICIES=0`. `CHURN_RATE` sets the pods that are replaced each second. With `PRELOAD=0`, the
+//! sidecars fetch only the Services that they call.
 //!
 //! `FAILOVER` lists the sizes of the last run in the same way. Either list alone omits the other.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
@@ -53,6 +54,7 @@ fn main() -> anyhow::Result<()> {
 #[tokio::main(flavor = "current_thread")]
 async fn bench() -> anyhow::Result<()> {
     let has_policies = std::env::var("POLICIES").as_deref() != Ok("0");
+    let preloads = std::env::var("PRELOAD").as_deref() != Ok("0");
     let mut runs = vec![(Binaries::get().controller(), has_policies)];
     runs.extend(baseline().map(|binary| (binary, false)));
     // A proxy may open a second connection for its reports.
@@ -72,6 +74,7 @@ async fn bench() -> anyhow::Result<()> {
             let topology = Topology {
                 pods,
                 has_policies: *has_policies,
+                preloads,
             };
             let mut testbed = Testbed::start(binary, topology, proxies.min(most)).await?;
             measure_churn(&mut testbed, duration).await?;
@@ -79,7 +82,11 @@ async fn bench() -> anyhow::Result<()> {
         }
     }
     for (pods, proxies) in parse_sizes(&failover_sizes)? {
-        let topology = Topology { pods, has_policies };
+        let topology = Topology {
+            pods,
+            has_policies,
+            preloads,
+        };
         let binary = Binaries::get().controller();
         let mut testbed = Testbed::start(&binary, topology, proxies.min(most)).await?;
         failover::measure(&mut testbed).await?;

@@ -20,6 +20,7 @@ use crate::clock::{STEP_SECONDS, SteppedClock};
 pub(crate) const TOPOLOGY: Topology = Topology {
     pods: 500,
     has_policies: false,
+    preloads: false,
 };
 /// The eastern controller that is never restarted, so that a leak has the whole run to show.
 pub(crate) const SURVIVOR: usize = 2;

@@ -59,6 +59,7 @@ impl SimulatedFleet {
         let proxy = Arc::new(SimulatedProxy {
             pod,
             dependencies: self.topology.dependencies(pod),
+            preloads: self.topology.preloads,
             dialer: Dialer {
                 controllers: Arc::clone(&self.controllers),
                 slot: pod.slot,

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
+use prost::Message;
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
@@ -19,7 +20,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use xds_api::backoff::Backoff;
 use xds_api::delta::{Client, Received};
-use xds_api::maille::v1::{CertifyRequest, CertifyResponse};
+use xds_api::envoy::config::listener::v3::Listener;
+use xds_api::maille::v1::{CertifyRequest, CertifyResponse, Preload};
 use xds_api::node::{LEVEL, MULTIPLEX_HEADER, URGENT_ALPN};
 use xds_api::type_url::TypeUrl;
 
@@ -76,6 +78,7 @@ pub struct Observations {
 pub(super) struct SimulatedProxy {
     pub(super) pod: SimulatedPod,
     pub(super) dependencies: Vec<SimulatedService>,
+    pub(super) preloads: bool,
     pub(super) dialer: Dialer,
     pub(super) observations: Arc<Mutex<Observations>>,
     /// The creation time of its newest pod of Service 0, or 0.
@@ -328,12 +331,45 @@ impl SimulatedProxy {
             }
             let received = state.client.receive(response);
             let received = received.map_err(|rejected| anyhow!(rejected.reason))?;
+            let preloaded = self.names_to_preload(&received, state.newest.is_empty())?;
             if received.kind == TypeUrl::Endpoints {
                 self.record_endpoints(&received, &mut state.newest);
             }
             stream.send(&state.client.accept(received))?;
+            if !preloaded.is_empty()
+                && let Some(request) = state.client.subscribe(TypeUrl::Listener, &preloaded)
+            {
+                stream.send(&request)?;
+            }
             state.has_progressed = true;
         }
+    }
+
+    /// Returns the list to preload once the sidecar is ready, and then the listeners in that list.
+    fn names_to_preload(
+        &self,
+        received: &Received,
+        is_starting: bool,
+    ) -> anyhow::Result<Vec<Arc<str>>> {
+        let mut names = Vec::new();
+        let has_endpoints = received.kind == TypeUrl::Endpoints && !received.resources.is_empty();
+        if self.preloads && is_starting && has_endpoints {
+            names.push(format!("preload/{}", self.pod.service().namespace()).into());
+        }
+        for list in received
+            .resources
+            .iter()
+            .filter(|it| it.name.starts_with("preload/"))
+        {
+            let metadata = Listener::decode(list.body.clone())?
+                .metadata
+                .unwrap_or_default();
+            for packed in metadata.typed_filter_metadata.into_values() {
+                let services = Preload::decode(packed.value)?.services.into_iter();
+                names.extend(services.flat_map(|it| it.cluster_listeners).map(Arc::from));
+            }
+        }
+        Ok(names)
     }
 
     fn record_endpoints(&self, received: &Received, newest: &mut BTreeMap<Arc<str>, u64>) {

@@ -28,6 +28,8 @@ pub struct Topology {
     pub pods: u32,
     /// Whether each Service has a route and an `AuthorizationPolicy`.
     pub has_policies: bool,
+    /// Whether the sidecars also fetch the first Services of their namespace, as real ones do.
+    pub preloads: bool,
 }
 
 /// A pod. Its replacement has the same slot.

@@ -27,6 +27,7 @@ mod migration;
 mod network_policies;
 mod outage;
 mod peering;
+mod platform;
 mod policies;
 mod rbac;
 mod review;

@@ -7,6 +7,7 @@ mod full_tier;
 mod links;
 mod listed_ports;
 mod lost_peers;
+mod preloading;
 mod short_connections;
 
 use std::net::SocketAddr;

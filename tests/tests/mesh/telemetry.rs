@@ -4,5 +4,6 @@ pub(crate) mod access_log;
 pub(crate) mod load_reports;
 pub(crate) mod logs;
 pub(crate) mod metrics;
+pub(crate) mod settings;
 pub(crate) mod shared_connection;
 pub(crate) mod tracing;

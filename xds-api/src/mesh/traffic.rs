@@ -196,3 +196,6 @@ impl TrafficRow {
         self.errors_since = starts.filter(|start| *start != 0).min().unwrap_or(0);
     }
 }
+
+/// The most bounds of a latency histogram in a proxy's metrics.
+pub const MAX_HISTOGRAM_BUCKETS: usize = 32;

@@ -257,6 +257,10 @@ fn number<N: FromStr>(value: &Value) -> Option<N> {
     }
 }
 
+/// The most Services that a sidecar fetches before their first use. Each costs it and its
+/// controller memory, and an update whenever an endpoint changes.
+pub const MAX_PRELOADED_SERVICES: usize = 64;
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

@@ -35,7 +35,7 @@ fn all_flags_share_one_duration_syntax() {
     check("dev --outage 1m30s", "outage: 90,");
     check("dev --seconds 1m30s", "seconds: Some(90)");
     check_error("stat -t 24h1s", "from 10s to 24h");
-    check_error("authz suggest -t 15m1s", "from 10s to 15m");
+    check_error("authz suggest -t 24h1s", "from 10s to 24h");
     check_error("token create -s a --lifetime 100000d", "at most");
     check_error("apply -f x --wait=0s", "must not be zero");
 }

@@ -348,7 +348,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         name: "scope",
         form: "comma-separated `NAME`, `NAMESPACE/NAME`, `NAMESPACE/*` or `./*`",
         default: "empty, for all Services",
-        meaning: "The Services that the pod calls. Its Envoy gets only those, and refuses connections to others (`docs/guides/envoy.md`). Maille's sidecar ignores it.",
+        meaning: "The Services that the pod calls. Its Envoy gets only those, and refuses connections to others (`docs/guides/envoy.md`). Maille's sidecar preloads them instead of its own namespace, and can still call others.",
         read: |settings, text| {
             settings.scope = ServiceScope::parse_list(text, "")?.map(|_| text.to_owned());
             Ok(())

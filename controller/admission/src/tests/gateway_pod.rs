@@ -86,7 +86,7 @@ fn gateway_has_the_timeouts_for_lost_peers_but_no_other_limit_of_sidecars() {
 #[test]
 fn gateway_cannot_choose_its_image() {
     let error = template("proxy-image", "other:1").unwrap_err();
-    assert!(error.contains("supports only these settings"), "{error}");
+    assert!(error.contains("only the installation's image"), "{error}");
 }
 
 #[test]

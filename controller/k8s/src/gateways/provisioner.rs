@@ -153,7 +153,10 @@ impl Provisioner {
                         object.map_or(&Value::Null, |object| &object.data)
                     });
                 let is_only_for_egress = gateway.egress_listener().is_some()
-                    && gateway.listeners.iter().all(|listener| listener.is_egress());
+                    && gateway
+                        .listeners
+                        .iter()
+                        .all(|listener| listener.is_egress());
                 let requested = (!is_only_for_egress).then_some(gateway.addresses.as_slice());
                 let read = DeployedGateway::read(uid, service, deployment, requested, failure);
                 deployed.insert(name, read);

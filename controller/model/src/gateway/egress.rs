@@ -49,9 +49,8 @@ impl ResolvedListener {
     /// applies.
     pub fn admitted_namespaces(&self, mesh: &Mesh, external: &Name) -> AdmittedNamespaces {
         let (allowed, own) = (&self.allowed_namespaces, &self.owner.name.namespace);
-        let admits = |namespace: &str| {
-            mesh.allows_namespace(allowed, FromNamespaces::Same, own, namespace)
-        };
+        let admits =
+            |namespace: &str| mesh.allows_namespace(allowed, FromNamespaces::Same, own, namespace);
         if external.namespace != SETTINGS_NAMESPACE {
             let namespace = admits(&external.namespace).then(|| external.namespace.clone());
             return AdmittedNamespaces::Only(namespace.into_iter().collect());
@@ -135,7 +134,11 @@ mod tests {
         }
         log.put(&objects).into_result().unwrap();
         let (gateway, external) = (Name::new("exit", "out"), Name::new(owner, "pay"));
-        let admitted = log.state.mesh().egress_admission(&gateway, &external).unwrap();
+        let admitted = log
+            .state
+            .mesh()
+            .egress_admission(&gateway, &external)
+            .unwrap();
         let mut found = vec!["exit", "gold", "iron", "new"];
         found.retain(|namespace| admitted.contains(namespace));
         assert_eq!(found.join(" "), expected, "{allowed} for {owner}");
@@ -157,6 +160,10 @@ mod tests {
         check(&selector("tier", "In", "gold"), "iron", "");
         check(&selector("tier", "NotIn", "gold"), shared, "exit iron new");
         check(&selector(NAME_LABEL, "In", "new"), shared, "new");
-        check(&selector(NAME_LABEL, "NotIn", "new"), shared, "exit gold iron");
+        check(
+            &selector(NAME_LABEL, "NotIn", "new"),
+            shared,
+            "exit gold iron",
+        );
     }
 }

@@ -46,7 +46,11 @@ impl ResolvedGateway {
             it.hostname != lost.hostname
                 && !matches!(
                     it.protocol,
-                    Some(ListenerProtocol::Tcp | ListenerProtocol::Peering | ListenerProtocol::Egress)
+                    Some(
+                        ListenerProtocol::Tcp
+                            | ListenerProtocol::Peering
+                            | ListenerProtocol::Egress
+                    )
                 )
         })
     }

@@ -1,5 +1,5 @@
 //! The Services that a workload declares that it calls. Its Envoy gets only those, so that its
-//! memory does not grow with the mesh. Other clients subscribe to what they call by themselves.
+//! memory does not grow with the mesh. A native sidecar preloads them, and fetches others on demand.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -64,6 +64,16 @@ impl ServiceScope {
         self.namespaces.contains(&service.namespace) || self.services.contains(service)
     }
 
+    /// Returns the Services that the scope names.
+    pub fn services(&self) -> impl Iterator<Item = &Name> {
+        self.services.iter()
+    }
+
+    /// Returns the namespaces that the scope has as a whole.
+    pub fn namespaces(&self) -> impl Iterator<Item = &str> {
+        self.namespaces.iter().map(String::as_str)
+    }
+
     /// Returns the Services of the scope that exist.
     pub fn existing<'a>(&self, mesh: &'a Mesh) -> BTreeSet<&'a Name> {
         let mut found = BTreeSet::new();
@@ -78,15 +88,21 @@ impl ServiceScope {
 }
 
 impl Mesh {
-    /// Returns the scope of a workload, with its explicit upstreams and the cluster's DNS. That of
-    /// a `Workload` takes precedence over that of a pod.
-    pub fn scope_of(&self, workload: &Name) -> Option<ServiceScope> {
+    /// Returns the scope that a workload declares. That of a `Workload` takes precedence over that
+    /// of a pod.
+    pub fn declared_scope(&self, workload: &Name) -> Option<ServiceScope> {
         let (spec, namespace) = (self.workload(workload), &workload.namespace);
         let entries = spec.iter().flat_map(|spec| &spec.scope).map(String::as_str);
-        let mut scope = match ServiceScope::parse(entries, namespace).ok()? {
-            Some(scope) => scope,
-            None => ServiceScope::parse_list(&self.instance(workload)?.scope, namespace).ok()??,
-        };
+        match ServiceScope::parse(entries, namespace).ok()? {
+            Some(scope) => Some(scope),
+            None => ServiceScope::parse_list(&self.instance(workload)?.scope, namespace).ok()?,
+        }
+    }
+
+    /// Returns the declared scope of a workload, with its explicit upstreams and the cluster's DNS.
+    pub fn scope_of(&self, workload: &Name) -> Option<ServiceScope> {
+        let mut scope = self.declared_scope(workload)?;
+        let spec = self.workload(workload);
         for upstream in spec.iter().flat_map(|spec| &spec.upstreams) {
             scope.services.insert(upstream_service(workload, upstream));
         }

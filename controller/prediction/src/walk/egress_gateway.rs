@@ -69,8 +69,11 @@ impl Walk<'_, '_> {
             return self.trace.fail(&branch, Failure::Denied, &cause, text);
         }
         let Some(host) = self.egress_host(&branch, gateway, &served) else {
-            let text = "the gateway reaches only listed hosts; set the `Host` with a URLRewrite filter";
-            return self.trace.fail(&branch, Failure::Denied, &service.at("hosts"), text);
+            let text =
+                "the gateway reaches only listed hosts; set the `Host` with a URLRewrite filter";
+            return self
+                .trace
+                .fail(&branch, Failure::Denied, &service.at("hosts"), text);
         };
         let access = &served.policy.access;
         let policy = if branch.is_opaque {
@@ -81,7 +84,10 @@ impl Walk<'_, '_> {
         let address = sender.client.address_for(endpoint.address.ip());
         (branch.unknowns.address, branch.unknowns.certificate) = (address.is_none(), false);
         let allow_policies = || {
-            let rules = access.rules.iter().filter(|it| it.action == RuleAction::Allow);
+            let rules = access
+                .rules
+                .iter()
+                .filter(|it| it.action == RuleAction::Allow);
             let mut names = Vec::from_iter(rules.map(|rule| rule.policy.to_string()));
             names.dedup();
             names
@@ -98,8 +104,12 @@ impl Walk<'_, '_> {
             allow_policies: &allow_policies,
         };
         let limits = served.policy.rate_limits.iter();
-        if self.admit(&mut branch, &policy, limits, &site).is_continue()
-            && self.check(&mut branch, policy.auth_checks.iter(), &site).is_continue()
+        if self
+            .admit(&mut branch, &policy, limits, &site)
+            .is_continue()
+            && self
+                .check(&mut branch, policy.auth_checks.iter(), &site)
+                .is_continue()
         {
             let text = match served.servers.tls {
                 Some(_) => "it leaves the mesh, with TLS from the gateway",

@@ -1,6 +1,7 @@
 //! `MeshSettings`: mesh-wide settings. There is one such object, named `default`.
 
 pub mod access_log;
+pub mod metrics;
 pub(crate) mod tap;
 pub mod trace;
 
@@ -63,6 +64,9 @@ pub struct MeshSettingsSpec {
     /// Access logging. Sidecars log each inbound request and opaque connection to standard output.
     #[serde(default, skip_serializing_if = "is_default")]
     pub access_log: AccessLogs,
+    /// The buckets and labels of the proxies' metrics. Default: the defaults of its fields.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub metrics: metrics::MetricsSettings,
     /// Distributed tracing. Sidecars propagate the trace context of HTTP and gRPC requests, and
     /// send spans to an OpenTelemetry collector. Default: off.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -46,7 +46,8 @@ pub struct WorkloadSpec {
     pub access_log: Option<AccessLog>,
     /// The Services that the workload calls besides its `upstreams`, each as `NAME`,
     /// `NAMESPACE/NAME`, `NAMESPACE/*`, or `./*` for its own namespace. Its Envoy gets only those,
-    /// and refuses connections to others. Other proxies ignore it. Default: all Services.
+    /// and refuses connections to others. Maille's sidecar preloads them, and can still call
+    /// others. Default: all Services for Envoy, and its own namespace for Maille's sidecar.
     #[serde(default, skip_serializing_if = "is_default")]
     pub scope: Vec<String>,
     /// Makes this Workload stand for no single host. Instead, it admits all hosts that have its

@@ -28,6 +28,7 @@ use super::AdminService;
 use crate::admin::authority::RecordStream;
 use crate::admin::backends::ChunkStream;
 use crate::admin::enforcement::{self, checked_response};
+use crate::admin::hosts::maintenance;
 use crate::admin::objects::{documents, validate};
 use crate::admin::permissions::{
     self, ADD_CONTROLLER, CREATE_TOKEN, FINALIZE_UPGRADE, REMOVE_CONTROLLER, REVOKE, REVOKE_TOKEN,
@@ -37,7 +38,7 @@ use crate::admin::permissions::{
 use crate::admin::tap::TapResponses;
 use crate::admin::traffic;
 use crate::admin::usage::RecentCalls;
-use crate::admin::{backups, maintenance, protections, strict_ports, view};
+use crate::admin::{backups, protections, strict_ports, view};
 use controller_core::security::peer_ca::Role;
 use controller_core::traffic::{inventory, labelled_workloads};
 use controller_core::util::analysis;

@@ -24,6 +24,8 @@ pub enum InvalidationKey {
     Endpoints(Name),
     /// A workload's `in/…` listener, and its Envoy- or gRPC-specific resources.
     Workload(Name),
+    /// The lists from which sidecars preload a service.
+    Preload(Name),
     /// A Gateway's listener.
     Gateway(Name),
     /// All shards of a Gateway's routes.
@@ -114,6 +116,15 @@ impl InvalidationKey {
                 prefix(Extension, format!("limit/{name}:")),
                 prefix(Secret, format!("callers/{name}:")),
             ],
+            Self::Preload(service) if dialect == Dialect::Native => {
+                let of_namespace = ListenerName::PreloadedNamespace(service.namespace.clone());
+                let own = ListenerName::PreloadedService(service.clone());
+                vec![
+                    exact(Listener, of_namespace.resource()),
+                    exact(Listener, own.resource()),
+                ]
+            }
+            Self::Preload(_) => Vec::new(),
             Self::Gateway(name) => vec![exact(Listener, GatewayResource::listener(name))],
             Self::GatewayRoutes(name) => vec![prefix(Route, GatewayResource::shard_prefix(name))],
             Self::GatewayShard(name, shard) => {

@@ -13,6 +13,7 @@ mod inbound;
 mod instances;
 mod outbound;
 mod pod;
+pub(crate) mod preload;
 mod remote;
 mod secret;
 
@@ -59,6 +60,10 @@ pub(crate) fn translate(
             ListenerName::Inbound(workload) => inbound::translate(mesh, name, &workload),
             ListenerName::Host(service) => host::translate(mesh, name, &service),
             ListenerName::Instances(service) => instances::translate(mesh, name, &service),
+            ListenerName::PreloadedNamespace(namespace) => {
+                preload::namespace(mesh, name, &namespace)
+            }
+            ListenerName::PreloadedService(service) => preload::service(mesh, name, &service),
             ListenerName::Port(port) => outbound::translate(mesh, name, &port, client),
             ListenerName::Address(addr) => match mesh.service_at(addr) {
                 Some((service, port)) => {

@@ -2,17 +2,19 @@
 
 pub(super) mod declared;
 pub(super) mod gateway;
+pub(super) mod metrics;
 pub(super) mod protection;
 pub(super) mod trace;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use xds_api::maille::v1::Protocol;
+use xds_api::maille::v1::{LoggedHeader, Protocol};
 
 use super::upstream::protocol::protocol;
 use controller_model::kinds::fields::metadata::selects;
 use controller_model::kinds::mesh_settings::MtlsOverride;
+use controller_model::kinds::mesh_settings::access_log::{header_field, is_credential};
 use controller_model::kinds::{AccessLog, MtlsMode, WorkloadSpec};
 use controller_model::{self as model, Instance, Mesh, MeshMode, Name};
 
@@ -154,6 +156,15 @@ pub(crate) fn logged_parameters(mesh: &Mesh) -> Option<&[String]> {
     }
     let settings = mesh.settings();
     Some(settings.map_or(&[], |it| it.object.spec.tap.query_parameters.as_slice()))
+}
+
+/// Returns how an access log shows a request header.
+pub(crate) fn logged_header(name: &str) -> LoggedHeader {
+    LoggedHeader {
+        name: name.to_ascii_lowercase(),
+        field: header_field(name),
+        is_hidden: is_credential(name),
+    }
 }
 
 /// Returns the inbound access log format from the workload's spec, else its pod, else the mesh

@@ -9,6 +9,7 @@ mod latency;
 mod loads;
 mod requests;
 mod mirrors;
+mod settings;
 
 pub(crate) use activity::ServiceActivity;
 pub use envoy::{envoy_stats_path, parse_envoy_stats};
@@ -37,6 +38,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use settings::SharedSettings;
 use std::sync::Arc;
 
 /// The prefix of all metric names.
@@ -44,7 +46,7 @@ const PREFIX: &str = "maille";
 /// Cardinality limit of one family. A busy sidecar has a few hundred series. Beyond the limit,
 /// labels are folded into `other`, so that no peer, path or host can grow the proxy's memory.
 const MAX_SERIES: usize = 1_000;
-/// A histogram costs twelve times as much as a counter.
+/// A histogram is some twenty series.
 const MAX_HISTOGRAMS: usize = 250;
 
 /// All of the data path's metrics. Cheap to clone.
@@ -58,6 +60,7 @@ pub struct Metrics {
 
 #[derive(Debug)]
 struct Families {
+    settings: SharedSettings,
     /// The traffic metrics.
     traffic: Mutex<Registry>,
     /// The metrics that other components register.
@@ -148,6 +151,10 @@ impl Default for Metrics {
 impl Metrics {
     /// Creates empty families in a new registry.
     pub fn new() -> Self {
+        Self::with_settings(SharedSettings::default())
+    }
+
+    fn with_settings(settings: SharedSettings) -> Self {
         let mut registry = Registry::with_prefix(PREFIX);
         let folded = Family::<OverflowLabels, Counter>::default();
         let help = "Times that label values were replaced by `other` because a metric reached its series limit";
@@ -155,6 +162,7 @@ impl Metrics {
         let mut builder = FamilyBuilder {
             registry: &mut registry,
             folded: &folded,
+            settings: &settings,
         };
         let families = Families {
             requests: builder.family("requests", "Completed HTTP requests, by status class"),
@@ -212,6 +220,7 @@ impl Metrics {
             detected: builder.family("detected", "Results of protocol detection"),
             others: Mutex::new(Registry::with_prefix(PREFIX)),
             traffic: Mutex::new(registry),
+            settings,
         };
         Self {
             families: Arc::new(families),
@@ -382,6 +391,7 @@ impl Metrics {
 struct FamilyBuilder<'a> {
     registry: &'a mut Registry,
     folded: &'a Family<OverflowLabels, Counter>,
+    settings: &'a SharedSettings,
 }
 
 impl FamilyBuilder<'_> {
@@ -403,7 +413,7 @@ impl FamilyBuilder<'_> {
         L: labels::Folded,
         M: prometheus_client::registry::Metric + TypedMetric + EncodeMetric + Default + Clone,
     {
-        let family = BoundedFamily::new(limit, self.overflow(name));
+        let family = BoundedFamily::new(limit, self.overflow(name), self.settings.clone());
         self.registry.register(name, help, family.clone());
         family
     }

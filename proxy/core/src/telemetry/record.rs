@@ -195,6 +195,12 @@ impl Record {
         self.is_reported_by_server = false;
     }
 
+    /// Returns whether a connection neither opened nor failed. Protocol detection starts such a
+    /// record, and abandons it when it finds HTTP.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.kind == RecordKind::Connection && self.in_flight.is_none() && self.reason.is_none()
+    }
+
     /// Returns the party at the other end from this workload.
     pub fn peer(&self) -> &Party {
         match self.direction {

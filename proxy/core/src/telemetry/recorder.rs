@@ -88,6 +88,9 @@ impl Recorder {
             return None;
         }
         let mut head = RequestHead::new(request);
+        if let Some((_, config)) = &self.access_log {
+            head.copy_logged(request.headers(), &config.headers);
+        }
         if is_tapped {
             head.headers = request.headers().clone();
         }
@@ -163,7 +166,9 @@ impl Drop for Recorder {
         record.finish_trace();
         record.log_completion();
         self.counters.count(record);
-        if let Some((log, config)) = &self.access_log {
+        if let Some((log, config)) = &self.access_log
+            && !record.is_abandoned()
+        {
             log.write_record(record, config);
         }
         self.traffic.complete(record);

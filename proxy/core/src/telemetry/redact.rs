@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-/// The replacement of a hidden query value.
-const HIDDEN: &str = "*";
+/// The replacement of a hidden value.
+pub(super) const HIDDEN: &str = "*";
 
 /// Hides the values in a query. A parameter without `=` may itself be a secret.
 pub(super) fn redact_query<'a>(target: &'a str, visible: &[String]) -> Cow<'a, str> {

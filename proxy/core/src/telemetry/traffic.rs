@@ -77,9 +77,7 @@ impl TrafficMonitor {
     pub fn complete(&self, record: &Record) {
         let is_connection = record.kind == RecordKind::Connection;
         let was_opened = is_connection && record.in_flight.is_some();
-        // Protocol detection starts a connection's record, and abandons it when it finds HTTP.
-        let is_abandoned = is_connection && !was_opened && record.reason.is_none();
-        if is_abandoned || record.is_internal {
+        if record.is_abandoned() || record.is_internal {
             return;
         }
         self.for_each_tap(|tap| tap.on_complete(record));

@@ -228,7 +228,9 @@ async fn serve_tunnel(caller: &Arc<InboundCaller>, view: Arc<PortView>, tunnel: 
             Ok(connected) => application = Some(connected),
             Err(error) => {
                 caller.record_rejection(&view, &error);
-                return tunnel.reject(error.failure().unwrap_or(Failure::Reset)).await;
+                return tunnel
+                    .reject(error.failure().unwrap_or(Failure::Reset))
+                    .await;
             }
         }
     }

@@ -128,7 +128,14 @@ impl Inbound {
             http2: application(peer),
             rate_limits: limiters(&self.shared, &inbound, port),
             linkerd_client_id: linkerd_name.and_then(|name| name.try_into().ok()),
-            ..PortView::new(&self.shared, inbound.clone(), service.into(), port, peer, addrs)
+            ..PortView::new(
+                &self.shared,
+                inbound.clone(),
+                service.into(),
+                port,
+                peer,
+                addrs,
+            )
         }))
     }
 
@@ -150,7 +157,14 @@ impl Inbound {
             rate_limits: limiters.collect(),
             egress: Some(upstream),
             traffic: self.egress.unreported.clone(),
-            ..PortView::new(shared, inbound, service.name.clone(), service.port, peer, addrs)
+            ..PortView::new(
+                shared,
+                inbound,
+                service.name.clone(),
+                service.port,
+                peer,
+                addrs,
+            )
         }))
     }
 

@@ -18,7 +18,8 @@ use proxy_rules::policy::PeerIdentity;
 use proxy_wire::http::{
     Body, BoxedRequest, ConnectionAuth, FORWARDED_CLIENT_CERT, Failure, Handler, HttpClient,
     LINKERD_CLIENT_ID, ResponseGuard, ResponseStyle, failure_response, filter_response,
-    request_host, reset_reason, strip_hop_by_hop, strip_identity_headers, strip_response_hop_by_hop,
+    request_host, reset_reason, strip_hop_by_hop, strip_identity_headers,
+    strip_response_hop_by_hop,
 };
 use proxy_wire::transport;
 use std::ops::ControlFlow;
@@ -98,7 +99,10 @@ impl InboundCaller {
     pub(super) fn egress_view(&self, cluster: &str) -> Option<Arc<PortView>> {
         self.cached_view(
             |view| view.egress.is_some() && *view.service == *cluster,
-            || self.inbound.egress_view(cluster, self.addrs, self.peer.as_ref()),
+            || {
+                self.inbound
+                    .egress_view(cluster, self.addrs, self.peer.as_ref())
+            },
         )
     }
 

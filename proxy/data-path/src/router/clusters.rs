@@ -59,7 +59,8 @@ impl Router {
                         ExternalUser::Sidecar
                     };
                     let dns = self.dns.clone();
-                    let client = ExternalClient::new(&self.shared, dns, config, timeout.limit, user);
+                    let client =
+                        ExternalClient::new(&self.shared, dns, config, timeout.limit, user);
                     EndpointClient::external(client, timeout, load)
                 }
                 _ => EndpointClient::new(cluster, endpoint, &self.shared, load),

@@ -9,7 +9,9 @@ use proxy_core::telemetry::metrics::{ClusterLoad, RequestLabels, RequestMetrics}
 use proxy_core::util::memory::StallAccount;
 use proxy_rules::filter::Filters;
 use proxy_rules::redirect::ListenerOrigin;
-use proxy_rules::snapshot::{Backends, Route, RouteAction, Routes, Snapshot, TracingConfig};
+use proxy_rules::snapshot::{
+    AccessLogConfig, Backends, Route, RouteAction, Routes, Snapshot, TracingConfig,
+};
 use proxy_wire::http::ConnectionAuth;
 use std::sync::Arc;
 
@@ -32,6 +34,8 @@ pub(crate) struct Destination {
     pub originates_tls: bool,
     /// `None` if tracing is off.
     pub(super) tracing: Option<Arc<TracingConfig>>,
+    /// `None` unless outbound calls are logged.
+    pub(super) access_log: Option<Arc<AccessLogConfig>>,
     /// One entry for each route.
     bound: Vec<BoundRoute>,
     /// Metrics of requests that reach no backend.
@@ -139,6 +143,7 @@ impl Router {
             origin: None,
             originates_tls: false,
             tracing: snapshot.tracing().cloned(),
+            access_log: snapshot.outbound_log().cloned(),
             name,
         }
     }
@@ -170,7 +175,9 @@ impl Router {
 
     /// Updates the destination's endpoints to `snapshot`. Returns false if it must be bound again.
     pub(crate) fn refresh(&self, destination: &Destination, snapshot: &Snapshot) -> bool {
-        if destination.tracing.as_ref() != snapshot.tracing() {
+        if destination.tracing.as_ref() != snapshot.tracing()
+            || destination.access_log.as_ref() != snapshot.outbound_log()
+        {
             return false;
         }
         destination.bound.iter().all(|route| {

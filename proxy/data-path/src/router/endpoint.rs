@@ -13,8 +13,8 @@ use proxy_core::util::net::{ConnectError, Dialer};
 use proxy_rules::snapshot::{Cluster, EgressGateway, Endpoint, MeshProtocol, Protocol};
 use proxy_wire::h1_syntax::Verbatim;
 use proxy_wire::http::{
-    Body, BoxedRequest, ConnectionAuth, EgressTarget, ExchangeError, Failure, HttpClient, TunnelError, exchange,
-    tunnel,
+    Body, BoxedRequest, ConnectionAuth, EgressTarget, ExchangeError, Failure, HttpClient,
+    TunnelError, exchange, tunnel,
 };
 use proxy_wire::tcp::Stream;
 use proxy_wire::tls::Alpn;
@@ -236,7 +236,10 @@ fn tunnel_target(
     dialled: Option<&DialledAddress>,
 ) -> Result<HeaderValue, OpaqueError> {
     let no_host = || OpaqueError::Unavailable("the external service has no exact host");
-    let host = gateway.hosts.select(requested.clone()).ok_or_else(no_host)?;
+    let host = gateway
+        .hosts
+        .select(requested.clone())
+        .ok_or_else(no_host)?;
     // A route may have replaced the host whose address the application has dialled.
     let dialled = dialled.filter(|_| requested.as_ref() == Some(&host));
     let target = EgressTarget {

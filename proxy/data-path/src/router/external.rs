@@ -117,7 +117,8 @@ impl ExternalClient {
         let resolved = self.dns.resolve(&host, dialled, &self.tasks).await;
         // The host's other addresses can be different servers. A sidecar has checked the address
         // before, but its name server may answer differently.
-        let is_unverified = |it: DialledAddress| !it.may_fail_over && !resolved.contains(&it.address);
+        let is_unverified =
+            |it: DialledAddress| !it.may_fail_over && !resolved.contains(&it.address);
         if self.user == ExternalUser::EgressGateway && dialled.is_some_and(is_unverified) {
             return Err(OpaqueError::Unavailable(
                 "the dialled address does not belong to the host",

@@ -76,6 +76,11 @@ impl Router {
             record.host = request_host(&request);
         }
         let mut recorder = Recorder::request(record, &destination.unrouted, &self.shared.traffic);
+        if let Some(config) = &destination.access_log
+            && !destination.is_internal
+        {
+            recorder.log_to(&self.shared.access_log, config);
+        }
         if let Some(details) = recorder.inspect(&request) {
             request.body_mut().set_counter(&details.received);
         }
@@ -105,6 +110,9 @@ impl Router {
             destination.name.clone(),
         );
         let mut recorder = Recorder::request(record, &destination.unrouted, &self.shared.traffic);
+        if !destination.is_internal {
+            self.shared.log_outbound(&mut recorder);
+        }
         recorder.inspect(request);
         ResponseGuard::new(recorder).fail(failure, style)
     }

@@ -212,6 +212,37 @@ pub struct AccessLogConfig {
     /// The query parameters whose values are logged. `None` logs all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub logged_parameters: Option<Vec<String>>,
+    /// The only fields of a JSON line. Empty means all.
+    #[serde(rename = "loggedFields", skip_serializing_if = "Vec::is_empty")]
+    pub fields: Vec<String>,
+    /// The request headers that a JSON line adds.
+    #[serde(rename = "loggedHeaders", skip_serializing_if = "Vec::is_empty")]
+    pub headers: Vec<LoggedHeader>,
+    /// Whether the workload's own calls are logged too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub logs_outbound: bool,
+}
+
+/// A request header in the access log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LoggedHeader {
+    /// The header's name, in lower case.
+    pub name: String,
+    /// The name in the log.
+    pub field: String,
+    /// Whether the value is a credential, of which the log shows only the presence.
+    pub is_hidden: bool,
+}
+
+/// The settings of a workload's traffic metrics.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct MetricsConfig {
+    /// The upper bounds of the latency histograms, ascending. Empty means the defaults.
+    pub bucket_millis: Vec<u64>,
+    /// The labels that every series gets.
+    pub labels: BTreeMap<String, String>,
 }
 
 /// The denominator of the sampling rate.
@@ -276,6 +307,12 @@ pub struct InboundResource {
     /// Whether only mTLS clients reach an application that listens only on loopback.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub loopback_requires_mtls: bool,
+    /// The lists of the Services to fetch before their first use.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub preload: Vec<Arc<str>>,
+    /// The settings of the metrics. `None` means the defaults.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metrics: Option<MetricsConfig>,
 }
 
 /// The ports on which a workload accepts mesh TLS. By default, that is the mesh port alone.

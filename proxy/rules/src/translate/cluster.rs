@@ -51,7 +51,10 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Cluster, Validat
     };
     let external = destination.external.as_ref().map(super::egress::cluster);
     let external = external.transpose().within("external")?;
-    let egress_gateway = destination.egress_gateway.as_ref().map(super::egress::gateway);
+    let egress_gateway = destination
+        .egress_gateway
+        .as_ref()
+        .map(super::egress::gateway);
     let egress_gateway = egress_gateway.transpose().within("egress_gateway")?;
     let backend_tls = destination.gateway_tls.as_ref();
     let backend_tls = backend_tls.map(|tls| Arc::new(super::egress::tls_origination(tls)));

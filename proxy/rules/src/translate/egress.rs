@@ -3,8 +3,8 @@
 use super::inbound::strings;
 use super::strict::{FieldContext, ValidationError, invalid, port};
 use crate::snapshot::{
-    EgressGateway, EgressMode, EgressPolicy, ExternalCluster, ExternalPort, HostPatterns, HostSource,
-    OriginationCertificate, TlsOrigination,
+    EgressGateway, EgressMode, EgressPolicy, ExternalCluster, ExternalPort, HostPatterns,
+    HostSource, OriginationCertificate, TlsOrigination,
 };
 use ipnet::IpNet;
 use std::sync::Arc;

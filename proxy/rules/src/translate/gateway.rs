@@ -8,7 +8,8 @@ mod shard;
 use super::inbound::networks;
 use super::listener::check_no_chains;
 use super::strict::{
-    FieldContext, ValidationError, check_name, decode, duration, invalid, metadata, not_empty, port, required,
+    FieldContext, ValidationError, check_name, decode, duration, invalid, metadata, not_empty,
+    port, required,
 };
 use super::{ResourceValue, egress, unsupported};
 use crate::snapshot::{AcmeChallenge, EgressService, Gateway, GatewayEdge};

@@ -9,8 +9,8 @@ use super::{jwt, unsupported};
 use crate::snapshot::MILLION;
 use crate::snapshot::{
     AccessLogConfig, AccessLogFormat, CertificateRule, ExplicitListener, HeaderRule, InboundPort,
-    InboundResource, MeshListening, MtlsMode, Pattern, Protocol, Rule, RuleAction, RuleConditions,
-    TracingConfig,
+    InboundResource, LoggedHeader, MeshListening, MetricsConfig, MtlsMode, Pattern, Protocol, Rule,
+    RuleAction, RuleConditions, TracingConfig,
 };
 use bytes::Bytes;
 use ipnet::IpNet;
@@ -19,6 +19,7 @@ use std::sync::Arc;
 use xds_api::envoy::config::listener::v3::Listener;
 use xds_api::maille::v1;
 use xds_api::port_set::PortSet;
+use xds_api::traffic::MAX_HISTOGRAM_BUCKETS;
 
 pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<InboundResource, ValidationError> {
     let listener: Listener = decode(body)?;
@@ -73,6 +74,9 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<InboundResource,
                 logged_parameters: inbound
                     .hides_query_values
                     .then(|| inbound.logged_parameters.clone()),
+                fields: inbound.logged_fields.clone(),
+                headers: inbound.logged_headers.iter().map(logged_header).collect(),
+                logs_outbound: inbound.logs_outbound,
             })
         }),
         tracing: tracing.within("tracing")?.map(Arc::new),
@@ -81,6 +85,13 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<InboundResource,
         linkerd_identity_domain: (!linkerd_domain.is_empty()).then(|| linkerd_domain.into()),
         rejects_versionless_requests: inbound.rejects_versionless_requests,
         loopback_requires_mtls: inbound.loopback_requires_mtls,
+        preload: strings(&inbound.preload),
+        metrics: inbound
+            .metrics
+            .as_ref()
+            .map(metrics)
+            .transpose()
+            .within("metrics")?,
         listening: MeshListening {
             on_application_ports: inbound.accepts_on_application_ports,
             closed_on_mesh_port: closed.within("closed_on_mesh_port")?,
@@ -120,6 +131,26 @@ fn access_log(number: i32) -> Result<Option<AccessLogFormat>, ValidationError> {
         Ok(v1::AccessLog::Json) => Ok(Some(AccessLogFormat::Json)),
         Err(_) => invalid("access_log", format!("unknown value {number}")),
     }
+}
+
+fn logged_header(proto: &v1::LoggedHeader) -> LoggedHeader {
+    LoggedHeader {
+        name: proto.name.clone(),
+        field: proto.field.clone(),
+        is_hidden: proto.is_hidden,
+    }
+}
+
+fn metrics(proto: &v1::MetricsSettings) -> Result<MetricsConfig, ValidationError> {
+    let buckets = &proto.bucket_millis;
+    if buckets.len() > MAX_HISTOGRAM_BUCKETS || !buckets.is_sorted_by(|a, b| a < b) {
+        let text = format!("must ascend, and have at most {MAX_HISTOGRAM_BUCKETS} entries");
+        return invalid("bucket_millis", text);
+    }
+    Ok(MetricsConfig {
+        bucket_millis: buckets.clone(),
+        labels: proto.labels.clone(),
+    })
 }
 
 fn tracing_config(proto: &v1::Tracing) -> Result<TracingConfig, ValidationError> {

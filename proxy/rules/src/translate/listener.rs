@@ -75,6 +75,15 @@ pub(super) fn instances(name: &str, body: Bytes) -> Result<ServiceInstances, Val
     })
 }
 
+/// Translates a list of the listeners to fetch before their first use.
+pub(super) fn preload(name: &str, body: Bytes) -> Result<v1::Preload, ValidationError> {
+    let listener: envoy::Listener = decode(body)?;
+    unsupported::check(&listener)?;
+    check_name("name", &listener.name, name)?;
+    check_no_chains(&listener)?;
+    metadata(listener.metadata)
+}
+
 fn service_instance(proto: v1::ServiceInstance) -> Result<ServiceInstance, ValidationError> {
     let pair = |(own, target)| Ok((port("healthy_ports", own)?, port("healthy_ports", target)?));
     let healthy_ports = proto.healthy_ports.into_iter().map(pair);

@@ -73,7 +73,7 @@ fn names_must_match_their_resource_type() {
     assert_rejected(
         "x/y",
         &Listener::default(),
-        "a listener name must start with `in/`, `host/`, `instances/` or `out/`",
+        "a listener name must start with `in/`, `host/`, `instances/`, `preload/` or `out/`",
     );
     assert_rejected(
         "other",

@@ -41,6 +41,8 @@ type AnyError = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) struct EnvoyScraper {
     address: SocketAddr,
     outcomes: Family<ScrapeLabels, Counter>,
+    /// The agent's metrics, whose settings apply to Envoy's too.
+    own: Metrics,
 }
 
 impl EnvoyScraper {
@@ -49,13 +51,20 @@ impl EnvoyScraper {
         let outcomes: Family<ScrapeLabels, Counter> = Family::default();
         let help = "Scrapes of Envoy's statistics, by outcome";
         metrics.register(|registry| registry.register("envoy_scrapes", help, outcomes.clone()));
-        Self { address, outcomes }
+        Self {
+            address,
+            outcomes,
+            own: metrics.clone(),
+        }
     }
 
     /// Returns Envoy's statistics as metrics, or `None` if the scrape fails.
     pub(super) async fn scrape(&self) -> Option<Metrics> {
         let (outcome, scraped) = match tokio::time::timeout(SCRAPE_TIMEOUT, self.fetch()).await {
-            Ok(Ok(text)) => (ScrapeOutcome::Told, Some(parse_envoy_stats(&text))),
+            Ok(Ok(text)) => (
+                ScrapeOutcome::Told,
+                Some(parse_envoy_stats(&text, &self.own)),
+            ),
             Ok(Err(error)) => {
                 tracing::debug!(address = %self.address, error, "cannot scrape Envoy's statistics");
                 (ScrapeOutcome::Unavailable, None)

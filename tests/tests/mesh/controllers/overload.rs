@@ -123,6 +123,7 @@ mod full_tier {
         let topology = Topology {
             pods: PODS,
             has_policies: false,
+            preloads: false,
         };
         let api = SimulatedApiServer::start(topology).await?;
         let mut cluster = Cluster::prepare(3, |config| {

@@ -4,6 +4,7 @@
 mod addresses;
 mod authorizer;
 mod collector;
+mod gateway;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;

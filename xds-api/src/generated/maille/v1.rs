@@ -1735,6 +1735,20 @@ pub struct Inbound {
     /// Whether only mTLS clients reach an application that listens only on loopback.
     #[prost(bool, tag = "54")]
     pub loopback_requires_mtls: bool,
+    /// The listeners that list the Services to fetch before their first use, in order.
+    #[prost(string, repeated, tag = "55")]
+    pub preload: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Absent if all of its fields have their defaults.
+    #[prost(message, optional, tag = "56")]
+    pub metrics: ::core::option::Option<MetricsSettings>,
+    /// The only fields of a JSON access log. Empty: all.
+    #[prost(string, repeated, tag = "72")]
+    pub logged_fields: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "73")]
+    pub logged_headers: ::prost::alloc::vec::Vec<LoggedHeader>,
+    /// Whether a JSON access log also has the workload's own calls.
+    #[prost(bool, tag = "74")]
+    pub logs_outbound: bool,
 }
 impl ::prost::Name for Inbound {
     const NAME: &'static str = "Inbound";
@@ -1744,6 +1758,88 @@ impl ::prost::Name for Inbound {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.Inbound".into()
+    }
+}
+/// In a Listener named `preload/<namespace>`, for the first Services of a namespace, or
+/// `preload/<namespace>/<service>`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Preload {
+    #[prost(message, repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<PreloadedService>,
+}
+impl ::prost::Name for Preload {
+    const NAME: &'static str = "Preload";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.Preload".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.Preload".into()
+    }
+}
+/// The listeners that a first call to a Service needs.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PreloadedService {
+    /// Its `host/…` listener and those of its virtual IPs, if it has any.
+    #[prost(string, repeated, tag = "1")]
+    pub host_listeners: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The listeners of its cluster IPs.
+    #[prost(string, repeated, tag = "2")]
+    pub cluster_listeners: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for PreloadedService {
+    const NAME: &'static str = "PreloadedService";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.PreloadedService".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.PreloadedService".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MetricsSettings {
+    /// The upper bounds of the latency histograms, ascending. Empty: the proxy's defaults.
+    #[prost(uint64, repeated, tag = "1")]
+    pub bucket_millis: ::prost::alloc::vec::Vec<u64>,
+    /// Added to every series of the workload's traffic.
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+impl ::prost::Name for MetricsSettings {
+    const NAME: &'static str = "MetricsSettings";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.MetricsSettings".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.MetricsSettings".into()
+    }
+}
+/// A request header in a JSON access log.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoggedHeader {
+    /// In lower case.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The name in the log.
+    #[prost(string, tag = "2")]
+    pub field: ::prost::alloc::string::String,
+    /// Whether the value is a credential, and so is logged as `*`.
+    #[prost(bool, tag = "3")]
+    pub is_hidden: bool,
+}
+impl ::prost::Name for LoggedHeader {
+    const NAME: &'static str = "LoggedHeader";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.LoggedHeader".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.LoggedHeader".into()
     }
 }
 /// The distributed tracing settings of a workload.

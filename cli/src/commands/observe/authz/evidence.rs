@@ -3,7 +3,7 @@
 use cli_core::traffic::{PartyView, is_meshed};
 use xds_api::maille::v1::flow::Protocol;
 use xds_api::maille::v1::{Flow, Mesh, TrafficStats};
-use xds_api::traffic::ERROR_REASONS;
+use xds_api::traffic::{ERROR_REASONS, WINDOW_SECONDS};
 
 use super::operations;
 use crate::args::traffic::AuthzSuggest;
@@ -34,6 +34,8 @@ pub(super) enum Evidence<'a> {
         identity: &'a str,
         operation: &'a str,
     },
+    /// A client has sent requests whose paths are too old to be known.
+    OldRequests { identity: &'a str },
 }
 
 pub(super) fn evaluate<'a>(
@@ -68,6 +70,11 @@ pub(super) fn evaluate<'a>(
     } else if is_opaque && stats.client_bytes == 0 && stats.server_bytes == 0 {
         let reason = ": it may only have checked the port";
         omit("a connection without data", reason)
+    } else if has_paths && flow.operation.is_empty() && !WINDOW_SECONDS.contains(&args.time_window)
+    {
+        Evidence::OldRequests {
+            identity: &client.identity,
+        }
     } else if has_paths && flow.operation.is_empty() {
         let reason = ": the server has too many paths to report; add a rule, or pass --ports-only";
         omit("some traffic", reason)

@@ -14,6 +14,17 @@ use crate::args::traffic::AuthzSuggest;
 /// The operations of each client identity on each port. Plaintext has the empty identity.
 type Clients<'a> = BTreeMap<&'a str, BTreeMap<u32, BTreeSet<&'a str>>>;
 
+/// The client identities and ports of the requests whose paths are no longer known.
+type OldRequests<'a> = BTreeSet<(&'a str, u32)>;
+
+/// The traffic that one policy admits.
+#[derive(Debug, Default)]
+struct Draft<'a> {
+    name: String,
+    clients: Clients<'a>,
+    old: OldRequests<'a>,
+}
+
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Policy {
@@ -73,6 +84,7 @@ pub(super) fn suggest(
     let mut suggestion = Suggestion::default();
     let mut servers: BTreeMap<PartyView, Clients<'_>> = BTreeMap::new();
     let mut omitted = BTreeSet::new();
+    let mut old_requests: BTreeMap<PartyView, OldRequests<'_>> = BTreeMap::new();
     for row in rows {
         let (Some(flow), Some(stats)) = (&row.flow, &row.stats) else {
             continue;
@@ -83,6 +95,11 @@ pub(super) fn suggest(
             Evidence::Omitted(warning) => {
                 suggestion.warnings.insert(warning);
                 omitted.insert(server);
+            }
+            Evidence::OldRequests { identity } => {
+                servers.entry(server.clone()).or_default();
+                let old = old_requests.entry(server).or_default();
+                old.insert((identity, flow.port));
             }
             Evidence::Call {
                 identity,
@@ -106,16 +123,23 @@ pub(super) fn suggest(
     }
     let workloads = OwnerIndex::new(workloads);
     // Replicas on hosts have the same labels, and so share a policy.
-    let mut targets: BTreeMap<(String, Target), (String, Clients<'_>)> = BTreeMap::new();
+    let mut targets: BTreeMap<(String, Target), Draft<'_>> = BTreeMap::new();
     for (server, clients) in servers {
         let Some(target) = suggestion.target(&server, &workloads) else {
             continue;
         };
         let entry = targets.entry((server.namespace.clone(), target));
-        let (_, merged) = entry.or_insert_with(|| (policy_name(&server), Clients::new()));
+        let draft = entry.or_insert_with(|| Draft {
+            name: policy_name(&server),
+            ..Draft::default()
+        });
+        draft
+            .old
+            .extend(old_requests.remove(&server).unwrap_or_default());
         for (identity, ports) in clients {
             for (port, observed) in ports {
-                merged
+                draft
+                    .clients
                     .entry(identity)
                     .or_default()
                     .entry(port)
@@ -124,8 +148,10 @@ pub(super) fn suggest(
             }
         }
     }
-    for ((namespace, target), (name, clients)) in targets {
-        suggestion.warn_of_opaque(&name, &clients);
+    for ((namespace, target), mut draft) in targets {
+        suggestion.warn_of_opaque(&draft.name, &draft.clients);
+        suggestion.admit_old_requests(&mut draft);
+        let Draft { name, clients, .. } = draft;
         suggestion.policies.push(Policy {
             api_version: "maille.dev/v1alpha1",
             kind: "AuthorizationPolicy",
@@ -140,7 +166,36 @@ pub(super) fn suggest(
     suggestion
 }
 
+/// Returns a client's identity for a message.
+const fn describe(identity: &str) -> &str {
+    if identity.is_empty() {
+        "anyone"
+    } else {
+        identity
+    }
+}
+
 impl Suggestion {
+    /// Admits a client to a whole port if none of its paths there is known, as for a nightly job.
+    fn admit_old_requests(&mut self, draft: &mut Draft<'_>) {
+        let policy = &draft.name;
+        for &(identity, port) in &draft.old {
+            let client = describe(identity);
+            let ports = draft.clients.entry(identity).or_default();
+            let observed = ports.entry(port).or_default();
+            self.warnings.insert(if observed.iter().all(|it| it.is_empty()) {
+                observed.insert("");
+                format!(
+                    "{policy} allows every path on port {port} for {client}, whose requests are too old to have paths"
+                )
+            } else {
+                format!(
+                    "{policy} admits only the recent paths of {client} on port {port}; if its older requests had others, add them or pass --ports-only"
+                )
+            });
+        }
+    }
+
     /// Warns about the opaque connections to a port that also serves HTTP requests.
     fn warn_of_opaque(&mut self, policy: &str, clients: &Clients<'_>) {
         let has_requests = |observed: &BTreeSet<&str>| observed.iter().any(|it| !it.is_empty());
@@ -150,11 +205,7 @@ impl Suggestion {
             .map(|(port, _)| *port)
             .collect();
         for (identity, ports) in clients {
-            let client = if identity.is_empty() {
-                "anyone"
-            } else {
-                *identity
-            };
+            let client = describe(identity);
             for (port, observed) in ports {
                 if !observed.contains("") || !http.contains(port) {
                     continue;

@@ -6,8 +6,9 @@ use cli_core::failure::{Exit, Failure, FailureContext, Outcome};
 use cli_core::printer::{Format, Printer, eprint, print_data};
 use cli_core::traffic;
 use serde_json::json;
-use xds_api::maille::v1::TrafficRequest;
 use xds_api::maille::v1::traffic_request::Dimension;
+use xds_api::maille::v1::{TrafficRequest, TrafficResponse};
+use xds_api::traffic::WINDOW_SECONDS;
 
 use super::policies::suggest;
 use super::workloads;
@@ -37,7 +38,10 @@ pub(super) async fn run(args: &AuthzSuggest, cluster: &Cluster, printer: Printer
         return Err(Failure::new(Exit::Denied, message).hint(remedy));
     }
     let workloads = workloads::fetch(cluster, &namespace, &response.rows).await?;
-    let suggestion = suggest(args, &response.rows, &workloads);
+    let mut suggestion = suggest(args, &response.rows, &workloads);
+    suggestion
+        .warnings
+        .extend(coverage_gap(&response, args.time_window));
     for warning in traffic::notes(&response).iter().chain(&suggestion.warnings) {
         eprint(&format!("warning: {warning}"));
     }
@@ -55,4 +59,19 @@ pub(super) async fn run(args: &AuthzSuggest, cluster: &Cluster, printer: Printer
             .context("cannot write the policies as YAML")?
             .join("---\n"),
     )
+}
+
+/// Describes the part of a long window for which there are no reports at all.
+fn coverage_gap(response: &TrafficResponse, window_seconds: u32) -> Option<String> {
+    if WINDOW_SECONDS.contains(&window_seconds) {
+        return None;
+    }
+    let measured = response.rows.iter().map(|row| row.measured_millis).max()?;
+    let (covered, wanted) = (measured / 60_000, u64::from(window_seconds / 60));
+    // Old reports are merged into long periods, so the start of a window is not exact.
+    (covered < wanted - wanted / 10).then(|| {
+        format!(
+            "the statistics cover only {covered} of the window's {wanted} minutes; a client that called only at other times is missing"
+        )
+    })
 }

@@ -1,4 +1,4 @@
-//! Access log settings for a workload's inbound requests and connections.
+//! Access log settings for a workload's requests and connections.
 
 use std::collections::BTreeMap;
 
@@ -58,6 +58,74 @@ pub struct AccessLogs {
     // The first override wins a tie.
     #[serde(default, skip_serializing_if = "is_default")]
     pub overrides: Vec<AccessLogOverride>,
+    /// The only fields of the `json` format, such as `time` and `status`. Default: all.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub fields: Vec<String>,
+    /// At most 16 request headers that the `json` format adds. `x-tenant` becomes the field
+    /// `header_x_tenant`. The values of credentials and of queries are hidden.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::HeaderName))]
+    pub headers: Vec<String>,
+    /// Whether the `json` format also has the calls that a workload makes. Default: false.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub outbound: bool,
+}
+
+/// The fields of the `json` format.
+pub const FIELDS: [&str; 26] = [
+    "time",
+    "direction",
+    "service",
+    "protocol",
+    "method",
+    "path",
+    "host",
+    "status",
+    "grpc_status",
+    "reason",
+    "route",
+    "backend",
+    "policy",
+    "audit",
+    "client",
+    "server",
+    "attempts",
+    "peer",
+    "tls",
+    "bytes_in",
+    "bytes_out",
+    "duration_ms",
+    "first_byte_ms",
+    "user_agent",
+    "request_id",
+    "traceparent",
+];
+
+/// The parts of a header's name that mark its value as a credential.
+const CREDENTIAL_MARKS: [&str; 11] = [
+    "assertion",
+    "auth",
+    "cookie",
+    "credential",
+    "jwt",
+    "key",
+    "pass",
+    "secret",
+    "session",
+    "signature",
+    "token",
+];
+
+/// Returns the field that has a header's value.
+pub fn header_field(name: &str) -> String {
+    let name = name.replace(|it: char| !it.is_ascii_alphanumeric(), "_");
+    format!("header_{}", name.to_ascii_lowercase())
+}
+
+/// Returns whether a header may have a credential.
+pub fn is_credential(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    CREDENTIAL_MARKS.iter().any(|mark| name.contains(mark))
 }
 
 /// An access log format for part of the mesh.

@@ -185,7 +185,11 @@ mod tests {
             ("hosts: ['*.example.com']", "tcp", "names no host"),
             ("hosts: []", "tls", "no destination"),
             ("hosts: [a.test], gateway: {name: exit}", "tcp", ""),
-            ("networks: ['::/0'], gateway: {name: exit}", "tcp", "only `hosts`"),
+            (
+                "networks: ['::/0'], gateway: {name: exit}",
+                "tcp",
+                "only `hosts`",
+            ),
             ("hosts: [a.test, a.test]", "tls", "duplicate host"),
         ] {
             let spec = format!("{destination}, ports: [{{port: 1, appProtocol: {protocol}}}]");

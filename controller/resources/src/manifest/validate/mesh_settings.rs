@@ -1,10 +1,14 @@
 //! Cross-field validation of `MeshSettings`.
 
+use xds_api::traffic::MAX_HISTOGRAM_BUCKETS;
+
 use super::{ObjectValidator, items, traffic_policy};
+use crate::kinds::mesh_settings::access_log::{FIELDS, header_field};
+use crate::kinds::mesh_settings::metrics::{MetricsSettings, metric_label};
 use crate::kinds::mesh_settings::{SETTINGS_NAMESPACE, VipRange};
 use crate::kinds::route::ServiceKind;
 use crate::kinds::route::http::mirror::validate_share;
-use crate::kinds::{Duration, MeshSettingsSpec, TraceSampling, TracingSettings};
+use crate::kinds::{AccessLogs, Duration, MeshSettingsSpec, TraceSampling, TracingSettings};
 
 /// The allowed leaf lifetimes. A shorter one would flood the log. A longer one would be capped by
 /// its issuer, which is valid for 72 h and renewed after 24 h.
@@ -12,9 +16,15 @@ const LEAF_LIFETIME: (Duration, Duration) =
     (Duration::from_secs(600), Duration::from_secs(48 * 3600));
 /// With a longer TTL, clients would take too long to see a changed address.
 const MAX_DNS_TTL: Duration = Duration::from_secs(3600);
+/// Each is repeated on every series.
+const MAX_METRIC_LABELS: usize = 8;
+/// Each is copied for every request.
+const MAX_LOGGED_HEADERS: usize = 16;
 
 pub(super) fn check(spec: &MeshSettingsSpec, validator: &mut ObjectValidator<'_>) {
     vip_range(&spec.vip_range, validator);
+    metrics(&spec.metrics, validator);
+    access_log(&spec.access_log, validator);
     super::jwt_policy::check_settings(&spec.jwt, validator);
     for (at, item) in items("spec.mtls", "overrides", &spec.mtls.overrides) {
         if item.all_namespaces != item.namespace.is_empty() {
@@ -54,6 +64,43 @@ pub(super) fn check(spec: &MeshSettingsSpec, validator: &mut ObjectValidator<'_>
         sampling(tracing.sampling, validator);
         trace_export(tracing, validator);
     }
+}
+
+fn metrics(settings: &MetricsSettings, validator: &mut ObjectValidator<'_>) {
+    let buckets = &settings.buckets;
+    if buckets.len() > MAX_HISTOGRAM_BUCKETS {
+        let message = format!("each bucket is a series; list at most {MAX_HISTOGRAM_BUCKETS}");
+        validator.error("spec.metrics.buckets", message);
+    }
+    if !buckets.is_sorted_by(|a, b| a < b) || buckets.iter().any(|it| it.as_millis() == 0) {
+        let message = "list each bound once, in ascending order, from 1ms";
+        validator.error("spec.metrics.buckets", message);
+    }
+    if settings.labels.len() > MAX_METRIC_LABELS {
+        let message = format!("list at most {MAX_METRIC_LABELS} labels");
+        validator.error("spec.metrics.labels", message);
+    }
+    let labels = items("spec.metrics", "labels", &settings.labels);
+    validator.reject_duplicates(
+        labels.map(|(at, key)| (at, metric_label(key))),
+        "metric label",
+    );
+}
+
+fn access_log(settings: &AccessLogs, validator: &mut ObjectValidator<'_>) {
+    for (at, field) in items("spec.accessLog", "fields", &settings.fields) {
+        if !FIELDS.contains(&field.as_str()) {
+            let known = FIELDS.join(", ");
+            let message = format!("there is no field `{field}`; use `headers`, or one of {known}");
+            validator.error(at, message);
+        }
+    }
+    if settings.headers.len() > MAX_LOGGED_HEADERS {
+        let message = format!("list at most {MAX_LOGGED_HEADERS} headers");
+        validator.error("spec.accessLog.headers", message);
+    }
+    let headers = items("spec.accessLog", "headers", &settings.headers);
+    validator.reject_duplicates(headers.map(|(at, name)| (at, header_field(name))), "header");
 }
 
 fn trace_export(tracing: &TracingSettings, validator: &mut ObjectValidator<'_>) {
@@ -122,6 +169,34 @@ fn vip_range(range: &VipRange, validator: &mut ObjectValidator<'_>) {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn telemetry_settings_are_bounded_and_unambiguous() {
+        let many = Vec::from_iter((1..=33).map(|it| format!("{it}s"))).join(", ");
+        for (spec, expected) in [
+            (
+                "metrics: {buckets: [5ms, 1m], zone: true, labels: [a/b]}",
+                "",
+            ),
+            ("metrics: {buckets: [1s, 1s]}", "ascending"),
+            (&format!("metrics: {{buckets: [{many}]}}"), "at most 32"),
+            ("metrics: {labels: [a.b, a-b]}", "duplicate"),
+            (
+                "accessLog: {fields: [time], headers: [X-Tenant], outbound: true}",
+                "",
+            ),
+            ("accessLog: {fields: [tenant]}", "no field `tenant`"),
+            ("accessLog: {headers: [x-a, X-A]}", "duplicate"),
+        ] {
+            let text = format!(
+                "apiVersion: maille.dev/v1alpha1\nkind: MeshSettings\nmetadata: {{name: default}}\nspec: {{{spec}}}\n"
+            );
+            let problems = crate::manifest::read([("s.yaml", text.as_str())]).problems;
+            let found = format!("{problems:?}");
+            assert_eq!(problems.is_empty(), expected.is_empty(), "{spec}: {found}");
+            assert!(found.contains(expected), "{spec}: {found}");
+        }
+    }
+
     #[test]
     fn trace_sampling_is_one_usable_share() {
         let check = |sampling: &str, expected: Option<&str>| {

@@ -12,7 +12,9 @@ use xds_api::envoy::extensions::access_loggers::stream::v3::stdout_access_log::A
 use xds_api::envoy::extensions::formatter::cel::v3::Cel;
 
 use crate::translate::messages::{extension, pack, string_struct};
-use controller_model::kinds::AccessLog as LogFormat;
+use crate::translate::workload::logged_header;
+use controller_model::kinds::mesh_settings::access_log::FIELDS;
+use controller_model::kinds::{AccessLog as LogFormat, AccessLogs};
 
 /// Fields of both requests and connections. The client address comes from the connection, because a
 /// client can forge `x-forwarded-for`.
@@ -63,7 +65,9 @@ const CONNECTION_POLICY: &str = "%TYPED_CEL(connection.termination_details.conta
     : connection.termination_details.split('[')[1].split('#')[0])%";
 
 /// Builder for the access log of one port.
-pub(super) struct AccessLogBuilder {
+pub(super) struct AccessLogBuilder<'a> {
+    /// The mesh's choice of fields and headers.
+    pub(super) settings: Option<&'a AccessLogs>,
     pub(super) format: LogFormat,
     /// `<namespace>/<workload>:<port>`.
     pub(super) service: String,
@@ -71,7 +75,7 @@ pub(super) struct AccessLogBuilder {
     pub(super) tls: &'static str,
 }
 
-impl AccessLogBuilder {
+impl AccessLogBuilder<'_> {
     /// Builds the log of HTTP requests. A query shows only the values of the `visible` parameters,
     /// or all values if there is no such list.
     pub(super) fn requests(&self, visible: Option<&[String]>) -> Vec<AccessLog> {
@@ -85,6 +89,23 @@ impl AccessLogBuilder {
         };
         let mut fields = HTTP_FIELDS.to_vec();
         fields.push(("path", &path));
+        let mut headers = Vec::new();
+        for name in self.settings.iter().flat_map(|it| &it.headers) {
+            let header = logged_header(name);
+            let name = literal(&header.name);
+            let value = if header.is_hidden {
+                "'*'".to_owned()
+            } else {
+                url(&format!("request.headers['{name}']"))
+            };
+            let format = format!("%TYPED_CEL('{name}' in request.headers ? {value} : null)%");
+            headers.push((header.field, format));
+        }
+        fields.extend(
+            headers
+                .iter()
+                .map(|(field, format)| (field.as_str(), format.as_str())),
+        );
         let request = format!("%REQ(:METHOD)% {} %PROTOCOL%", quoted(&url("request.path")));
         let suffix = format!(
             "%CEL(response.code)% %BYTES_SENT% \"{}\" \"{}\"",
@@ -104,6 +125,12 @@ impl AccessLogBuilder {
         self.opaque(&DENIED_FIELDS)
     }
 
+    /// Returns whether the JSON format has a field. That of a header needs no entry in `fields`.
+    fn has(&self, field: &str) -> bool {
+        let chosen = self.settings.map_or(&[][..], |it| &it.fields);
+        chosen.is_empty() || !FIELDS.contains(&field) || chosen.iter().any(|it| it == field)
+    }
+
     fn opaque(&self, fields: &[(&str, &str)]) -> Vec<AccessLog> {
         let request = format!("CONNECT {} TCP", self.service);
         self.build(fields, &request, "- %BYTES_SENT% \"-\" \"-\"")
@@ -115,7 +142,9 @@ impl AccessLogBuilder {
             LogFormat::Json => {
                 let port_fields = [("service", self.service.as_str()), ("tls", self.tls)];
                 let all = COMMON_FIELDS.iter().chain(fields).chain(&port_fields);
-                Format::JsonFormat(string_struct(all.copied()))
+                Format::JsonFormat(string_struct(
+                    all.copied().filter(|(name, _)| self.has(name)),
+                ))
             }
             LogFormat::Apache => {
                 let line = format!(

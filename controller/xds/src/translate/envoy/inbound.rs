@@ -311,8 +311,9 @@ impl InboundPort<'_> {
         }
     }
 
-    fn log(&self, tls: &'static str) -> AccessLogBuilder {
+    fn log(&self, tls: &'static str) -> AccessLogBuilder<'_> {
         AccessLogBuilder {
+            settings: self.mesh.settings().map(|it| &it.object.spec.access_log),
             format: self.access_log,
             service: format!("{}:{}", self.workload, self.number),
             tls,

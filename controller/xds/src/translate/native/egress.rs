@@ -14,11 +14,11 @@ use crate::translate::messages::metadata;
 use crate::translate::upstream::external::{OriginatedTls, originated_tls, port_ref};
 use crate::translate::upstream::{assignment, endpoint_at};
 use crate::translate::workload::gateway::replicas;
-use controller_model::{Mesh, MeshMode, Name};
 use controller_model::gateway::Certificate;
 use controller_model::kinds::backend_tls_policy::TrustedRoots;
 use controller_model::kinds::external_service::EgressMode;
 use controller_model::policies::egress::ExternalTarget;
+use controller_model::{Mesh, MeshMode, Name};
 
 /// Translates the policy of a namespace's workloads. Returns `None` if it changes nothing.
 pub fn policy(mesh: &Mesh, namespace: &str) -> Option<v1::Egress> {

@@ -13,7 +13,8 @@ use crate::translate::rate_limits::WorkloadLimits;
 use crate::translate::workload::declared::exported_ports;
 use crate::translate::workload::declared::port_protocols;
 use crate::translate::workload::{
-    access_log, identity, linkerd_domain, logged_parameters, mtls_mode, overrides,
+    access_log, identity, linkerd_domain, logged_header, logged_parameters, metrics, mtls_mode,
+    overrides,
 };
 use crate::translate::{TranslatedResource, WorkloadTracing};
 use controller_model::kinds::{AccessLog, MtlsMode, MtlsPort, WorkloadSpec};
@@ -76,6 +77,8 @@ pub(super) fn translate(
         AccessLog::None => None,
         _ => logged_parameters(mesh),
     };
+    let log = mesh.settings().map(|it| &it.object.spec.access_log);
+    let log = log.filter(|_| log_format == AccessLog::Json);
     let mut inbound = Inbound {
         namespace: workload.namespace.clone(),
         workload: workload.name.clone(),
@@ -109,6 +112,15 @@ pub(super) fn translate(
             .map(|instance| mesh.closed_on_mesh_port(instance).to_string())
             .unwrap_or_default(),
         loopback_requires_mtls: mesh.level() >= PLAINTEXT_BYPASS_LEVEL,
+        preload: super::preload::lists(mesh, workload),
+        metrics: metrics::settings(mesh, workload, &labels),
+        logged_fields: log.map(|it| it.fields.clone()).unwrap_or_default(),
+        logged_headers: log
+            .iter()
+            .flat_map(|it| &it.headers)
+            .map(|it| logged_header(it))
+            .collect(),
+        logs_outbound: log.is_some_and(|it| it.outbound),
     };
     if instance.is_some_and(|pod| mesh.is_between_modes(pod)) {
         inbound = without_policies(inbound);

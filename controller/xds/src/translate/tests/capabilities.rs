@@ -232,6 +232,14 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
             settings("mtls: {mode: Strict, overrides: [{namespace: shop, mode: Permissive}]}")
         }
         Feature::AccessLogs => settings("mtls: {mode: Strict}, accessLog: {format: json}"),
+        Feature::OutboundAccessLogs => ["false", "true"].map(|outbound| {
+            let spec = format!("accessLog: {{format: json, outbound: {outbound}}}");
+            puts(&manifest(
+                Kind::MeshSettings,
+                ("maille-system", "default"),
+                &spec,
+            ))
+        }),
         Feature::Tracing => settings(
             "mtls: {mode: Strict}, tracing: {collector: {name: web, namespace: shop, port: 81}}",
         ),
@@ -278,7 +286,9 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
             added(manifest(Kind::ExternalService, ("shop", "api"), spec))
         }
         // The hashes do not cover external clusters. `egress.rs` tests them.
-        Feature::ExternalBackends | Feature::TlsOrigination => return None,
+        Feature::ExternalBackends | Feature::EgressGateway | Feature::TlsOrigination => {
+            return None;
+        }
         Feature::RoundRobin => policies([
             "balancer: {type: ringHash, hashHeader: x-user}",
             "balancer: {type: roundRobin}",

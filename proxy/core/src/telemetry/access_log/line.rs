@@ -1,8 +1,10 @@
 //! Access log line formats. Client input is escaped, so it cannot leave its field or line. A query
 //! shows only the values of the `visible` parameters, if they are given.
 
+use crate::telemetry::metrics::Direction;
 use crate::telemetry::record::{EndReason, Record, RecordDetails, RequestHead};
-use crate::telemetry::redact::redact_query;
+use crate::telemetry::redact::{HIDDEN, redact_query};
+use proxy_rules::snapshot::AccessLogConfig;
 use serde::Serialize;
 use std::borrow::Cow;
 use std::io::Write;
@@ -13,15 +15,27 @@ const LINE_CAPACITY: usize = 512;
 const MISSING: &str = "-";
 
 /// An incrementally written JSON object.
-struct JsonObject(Vec<u8>);
+struct JsonObject<'a> {
+    bytes: Vec<u8>,
+    /// The only fields that [`Self::put`] writes. Empty means all.
+    chosen: &'a [String],
+}
 
-impl JsonObject {
+impl JsonObject<'_> {
     fn put(&mut self, name: &str, value: impl Serialize) {
-        self.0.push(if self.0.is_empty() { b'{' } else { b',' });
+        if self.chosen.is_empty() || self.chosen.iter().any(|field| field == name) {
+            self.write(name, value);
+        }
+    }
+
+    fn write(&mut self, name: &str, value: impl Serialize) {
+        if self.bytes.len() > 1 {
+            self.bytes.push(b',');
+        }
         // Serializing strings and numbers to memory cannot fail.
-        serde_json::to_writer(&mut self.0, name).ok();
-        self.0.push(b':');
-        serde_json::to_writer(&mut self.0, &value).ok();
+        serde_json::to_writer(&mut self.bytes, name).ok();
+        self.bytes.push(b':');
+        serde_json::to_writer(&mut self.bytes, &value).ok();
     }
 
     fn put_optional(&mut self, name: &str, value: Option<impl Serialize>) {
@@ -36,22 +50,27 @@ fn redact<'a>(url: &'a str, visible: Option<&[String]>) -> Cow<'a, str> {
 }
 
 /// Formats a record as one JSON object.
-pub(super) fn json(
-    record: &Record,
-    details: &RecordDetails,
-    visible: Option<&[String]>,
-) -> Vec<u8> {
+pub(super) fn json(record: &Record, details: &RecordDetails, config: &AccessLogConfig) -> Vec<u8> {
+    let visible = config.logged_parameters.as_deref();
     let (client, request) = (&record.client, details.head.as_ref());
     let request_field =
         |field: fn(&RequestHead) -> &Option<Box<str>>| request.and_then(|r| field(r).as_ref());
-    let mut line = JsonObject(Vec::with_capacity(LINE_CAPACITY));
+    let mut line = JsonObject {
+        bytes: Vec::with_capacity(LINE_CAPACITY),
+        chosen: &config.fields,
+    };
+    line.bytes.push(b'{');
     line.put("time", format_args!("{:.3}", details.time));
+    // A gateway's records are outbound too, but their peer is the client.
+    let is_own_call = record.direction == Direction::Outbound && !record.is_ingress;
+    line.put_optional("direction", is_own_call.then_some("outbound"));
     line.put("service", &record.service);
     line.put("protocol", request.map_or("tcp", |r| r.protocol));
     line.put_optional("method", request.map(|r| &r.method));
     let path = request_field(|r| &r.path);
     line.put_optional("path", path.map(|path| redact(path, visible)));
-    line.put_optional("host", request_field(|r| &r.host));
+    let host = request_field(|r| &r.host).map(|host| &**host);
+    line.put_optional("host", host.or(record.host.as_deref()));
     line.put_optional("status", record.status.map(u16::from));
     line.put_optional("grpc_status", record.grpc_status);
     line.put_optional("reason", record.reason.map(EndReason::name));
@@ -60,8 +79,16 @@ pub(super) fn json(
     line.put_optional("policy", record.policy.as_ref());
     line.put_optional("audit", record.audit.as_ref());
     line.put_optional("client", client.address);
-    line.put_optional("peer", client.identity.as_ref());
-    line.put("tls", client.identity.as_ref().map_or("none", |_| "mesh"));
+    let mut peer = client.identity.as_ref();
+    if is_own_call {
+        peer = record.server.identity.as_ref();
+        // One unspecified address stands for all servers of an external service.
+        let server = record.server.address.filter(|it| !it.ip().is_unspecified());
+        line.put_optional("server", server);
+        line.put("attempts", record.attempts);
+    }
+    line.put_optional("peer", peer);
+    line.put("tls", peer.map_or("none", |_| "mesh"));
     line.put("bytes_in", details.received.get());
     line.put("bytes_out", details.sent.get());
     line.put("duration_ms", record.duration.as_millis());
@@ -72,8 +99,17 @@ pub(super) fn json(
     line.put_optional("user_agent", request_field(|r| &r.user_agent));
     line.put_optional("request_id", request_field(|r| &r.request_id));
     line.put_optional("traceparent", request_field(|r| &r.traceparent));
-    line.0.extend(b"}\n");
-    line.0
+    let values = request.iter().flat_map(|request| &request.logged_headers);
+    for (header, value) in config.headers.iter().zip(values) {
+        match value {
+            Some(_) if header.is_hidden => line.write(&header.field, HIDDEN),
+            // A value may be a URL, as in `referer`.
+            Some(value) => line.write(&header.field, redact(value, visible)),
+            None => {}
+        }
+    }
+    line.bytes.extend(b"}\n");
+    line.bytes
 }
 
 /// Formats a record in Apache's combined log format, with the client's identity as the user.

@@ -98,7 +98,7 @@ impl AccessLog {
             let visible = config.logged_parameters.as_deref();
             self.write(match config.format {
                 AccessLogFormat::Apache => line::apache(record, details, visible),
-                AccessLogFormat::Json => line::json(record, details, visible),
+                AccessLogFormat::Json => line::json(record, details, config),
             });
         }
     }

@@ -1,6 +1,7 @@
 //! A metric family with a cardinality limit.
 
-use super::labels::{Folded, WorkloadLabels};
+use super::labels::{Folded, ScrapedLabels, WorkloadLabels};
+use super::settings::SharedSettings;
 use parking_lot::RwLock;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::counter::Counter;
@@ -20,6 +21,7 @@ pub(super) struct BoundedFamily<L, M> {
     series: Arc<RwLock<HashMap<WorkloadLabels<L>, Series<M>>>>,
     limit: usize,
     folded: Counter,
+    settings: SharedSettings,
 }
 
 #[derive(Debug)]
@@ -55,11 +57,19 @@ impl<M: Default> Series<M> {
 }
 
 impl<L: Folded, M: Default> BoundedFamily<L, M> {
-    pub(super) fn new(limit: usize, folded: Counter) -> Self {
+    pub(super) fn new(limit: usize, folded: Counter, settings: SharedSettings) -> Self {
         Self {
             series: Arc::default(),
             limit,
             folded,
+            settings,
+        }
+    }
+
+    /// Visits the metric of every series.
+    pub(super) fn for_each(&self, visit: impl Fn(&M)) {
+        for series in self.series.read().values() {
+            visit(&series.metric);
         }
     }
 
@@ -94,11 +104,15 @@ impl<L: Folded, M: Default> BoundedFamily<L, M> {
 
 impl<L: Folded, M: EncodeMetric + TypedMetric + Default> EncodeMetric for BoundedFamily<L, M> {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> Result<(), std::fmt::Error> {
+        let settings = self.settings.read();
         let series = self.series.read();
-        for (labels, entry) in &*series {
-            entry.metric.encode(encoder.encode_family(labels)?)?;
+        for (own, entry) in &*series {
+            let added = settings.labels.get(&own.workload);
+            let labels = ScrapedLabels { own, added };
+            entry.metric.encode(encoder.encode_family(&labels)?)?;
         }
         drop(series);
+        drop(settings);
         self.evict_idle(Instant::now());
         Ok(())
     }
@@ -120,7 +134,11 @@ mod tests {
 
     #[test]
     fn idle_series_are_evicted_and_held_or_active_ones_stay() {
-        let family = BoundedFamily::<ClusterLabels, Counter>::new(100, Counter::default());
+        let family = BoundedFamily::<ClusterLabels, Counter>::new(
+            100,
+            Counter::default(),
+            SharedSettings::default(),
+        );
         let get = |cluster: &str| {
             let cluster = cluster.to_owned();
             family.get(&ClusterLabels { cluster }, None)

@@ -126,9 +126,12 @@ pub fn envoy_stats_path() -> String {
     format!("/stats?usedonly&histogram_buckets=detailed&filter=({suffixes})$")
 }
 
-/// Translates the response to [`envoy_stats_path`].
-pub fn parse_envoy_stats(text: &str) -> Metrics {
-    let mut translator = StatsTranslator::default();
+/// Translates the response to [`envoy_stats_path`], with the buckets and labels of `own`.
+pub fn parse_envoy_stats(text: &str, own: &Metrics) -> Metrics {
+    let mut translator = StatsTranslator {
+        metrics: own.with_same_settings(),
+        handshakes: BTreeMap::new(),
+    };
     let mut histogram: Option<Arc<LatencyHistogram>> = None;
     for line in text.lines() {
         if let Some(bins) = line.strip_prefix("  totals=") {
@@ -154,7 +157,6 @@ fn classify(name: &str) -> Option<(StatKind, &str)> {
 }
 
 /// The metrics translated so far.
-#[derive(Default)]
 struct StatsTranslator {
     metrics: Metrics,
     /// The numbers of completed and of resumed handshakes, by role.
@@ -244,7 +246,10 @@ impl StatsTranslator {
                     route,
                     backend,
                 };
-                Some(self.metrics.families.latency.get(&labels, None))
+                Some(
+                    self.metrics
+                        .histogram(&self.metrics.families.latency, &labels),
+                )
             }
             (MirrorLatency, StatScope::Service(backend)) => {
                 Some(self.metrics.mirror_latency(OTHER, &backend))

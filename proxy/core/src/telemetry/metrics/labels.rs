@@ -4,6 +4,7 @@ use http::StatusCode;
 use prometheus_client::encoding::{
     EncodeLabel, EncodeLabelSet, EncodeLabelValue, LabelSetEncoder, LabelValueEncoder,
 };
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::hash::Hash;
 use std::sync::Arc;
@@ -47,6 +48,22 @@ impl<L: EncodeLabelSet> EncodeLabelSet for WorkloadLabels<L> {
             Some(workload) => ("workload", &**workload).encode(encoder.encode_label()),
             None => Ok(()),
         }
+    }
+}
+
+/// The labels of a series, and those that the mesh's settings add for its workload.
+pub(super) struct ScrapedLabels<'a, L> {
+    pub(super) own: &'a WorkloadLabels<L>,
+    pub(super) added: Option<&'a BTreeMap<String, String>>,
+}
+
+impl<L: EncodeLabelSet> EncodeLabelSet for ScrapedLabels<'_, L> {
+    fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> Result<(), std::fmt::Error> {
+        self.own.encode(encoder)?;
+        for (name, value) in self.added.into_iter().flatten() {
+            (name.as_str(), value.as_str()).encode(encoder.encode_label())?;
+        }
+        Ok(())
     }
 }
 

@@ -27,7 +27,7 @@ pub struct MirrorResponse {
 pub(super) struct MirrorMetrics {
     outcomes: BoundedFamily<MirrorLabels, Counter>,
     requests: BoundedFamily<MirrorStatusLabels, Counter>,
-    latency: BoundedFamily<MirrorLatencyLabels, LatencyHistogram>,
+    pub(super) latency: BoundedFamily<MirrorLatencyLabels, LatencyHistogram>,
 }
 
 impl MirrorMetrics {
@@ -90,6 +90,6 @@ impl Metrics {
             service: service.to_owned(),
             backend: backend.to_owned(),
         };
-        self.families.mirrors.latency.get(&labels, self.workload())
+        self.histogram(&self.families.mirrors.latency, &labels)
     }
 }

@@ -164,7 +164,7 @@ impl RequestMetrics {
             route: labels.route.clone(),
             backend: labels.backend.clone(),
         };
-        let families = &self.metrics.families;
-        families.latency.get(&labels, self.metrics.workload())
+        self.metrics
+            .histogram(&self.metrics.families.latency, &labels)
     }
 }

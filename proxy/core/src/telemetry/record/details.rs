@@ -4,6 +4,7 @@ use http::header::{AsHeaderName, HOST, REFERER, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Request, Version};
 use jiff::Timestamp;
 use prometheus_client::metrics::counter::Counter;
+use proxy_rules::snapshot::LoggedHeader;
 
 /// The wall-clock time, request head and byte counts of a request or connection.
 #[derive(Debug)]
@@ -41,6 +42,8 @@ pub struct RequestHead {
     pub referer: Option<Box<str>>,
     pub request_id: Option<Box<str>>,
     pub traceparent: Option<Box<str>>,
+    /// The first value of each header that the access log adds.
+    pub logged_headers: Vec<Option<Box<str>>>,
     /// All headers, if the request may be tapped. They do pin the read buffer.
     pub headers: HeaderMap,
 }
@@ -59,8 +62,15 @@ impl RequestHead {
             referer: header(headers, REFERER),
             request_id: header(headers, "x-request-id"),
             traceparent: header(headers, "traceparent"),
+            logged_headers: Vec::new(),
             headers: HeaderMap::new(),
         }
+    }
+
+    /// Copies the values of the headers that the access log adds.
+    pub(crate) fn copy_logged(&mut self, headers: &HeaderMap, logged: &[LoggedHeader]) {
+        let values = logged.iter().map(|it| header(headers, &it.name));
+        self.logged_headers = values.collect();
     }
 }
 

@@ -103,6 +103,7 @@ impl EgressConnection {
             peer: String::new(),
         });
         let mut recorder = Recorder::request(record, &metrics, &shared.traffic);
+        shared.log_outbound(&mut recorder);
         if let Some(details) = recorder.inspect(request) {
             request.body_mut().set_counter(&details.received);
         }

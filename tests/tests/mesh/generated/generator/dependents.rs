@@ -14,6 +14,7 @@ impl Generator {
         self.route_the_authorizer();
         self.add_affinity();
         self.limit_by_claim();
+        self.add_mesh_wide_policies();
         self.escape_paths(calls);
     }
 
@@ -68,6 +69,22 @@ impl Generator {
             spec["routedBackends"] = value.clone();
         }
         self.add("shop", "RateLimitPolicy", "per-user", &spec);
+    }
+
+    /// Adds policies of `maille-system`. All servers are in `shop`, so the last selector misses.
+    fn add_mesh_wide_policies(&mut self) {
+        let named = |name| json!({"matchLabels": {"kubernetes.io/metadata.name": name}});
+        for (action, percent) in [("Allow", 30), ("Deny", 20)] {
+            if self.chance(percent) {
+                let spec = json!({
+                    "namespaceSelector": self.pick(&[json!({}), named("shop"), named("desk")]),
+                    "action": action,
+                    "rules": self.several(2, |it, _| it.authorization_rule()),
+                });
+                let name = action.to_lowercase();
+                self.add("maille-system", "AuthorizationPolicy", &name, &spec);
+            }
+        }
     }
 
     /// A path arrives as it was sent, unless it passes a gateway, or an Envoy with a policy that

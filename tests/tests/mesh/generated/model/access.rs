@@ -57,6 +57,8 @@ impl<'a> Step<'a> {
             enforced.partition(|it| it["action"] == "Deny");
         let tier = |it: &Value| (it["fallback"] == true).then(|| it["selector"].is_null());
         allow.retain(|it| it["action"] != "RequireMTLS");
+        // A mesh-wide policy only adds access.
+        let added = Vec::from_iter(allow.extract_if(.., |it| it["namespaceSelector"].is_object()));
         let first = allow.iter().map(|it| tier(it)).min();
         allow.retain(|it| Some(tier(it)) == first);
         let any_matches = |policies: &[&&Value], is_deny| {
@@ -64,7 +66,9 @@ impl<'a> Step<'a> {
             rules.any(|rule| subject.matches_rule(rule, is_deny))
         };
         !any_matches(&deny, true)
-            && (any_matches(&allow, false) || (allow.is_empty() && !self.denies_by_default))
+            && (any_matches(&allow, false)
+                || any_matches(&added, false)
+                || (allow.is_empty() && !self.denies_by_default))
     }
 
     /// Returns the status with which tokens or authorization policies deny a request.

@@ -109,6 +109,11 @@ impl<'a> Model<'a> {
         let is_additive = matches!(kind, "AuthorizationPolicy" | "RateLimitPolicy");
         let applies = |spec: &&Value| {
             let (target, selector) = (&spec["targetRef"], &spec["selector"]);
+            let namespace =
+                &spec["namespaceSelector"]["matchLabels"]["kubernetes.io/metadata.name"];
+            if !namespace.is_null() {
+                return *namespace == "shop";
+            }
             if target.is_null() {
                 let apps = items(&selector["matchExpressions"][0]["values"]);
                 let mut apps = apps.iter().chain([&selector["matchLabels"]["app"]]);

@@ -223,7 +223,7 @@ async fn check_every_port(host: u8) -> anyhow::Result<()> {
 }
 
 /// Returns the body of a response, followed by `status` and its status code.
-async fn curl(line: &str) -> anyhow::Result<String> {
+pub(super) async fn curl(line: &str) -> anyhow::Result<String> {
     let line = format!("-q --silent --insecure --noproxy * -m 10 --interface {CLIENT} {line}");
     let mut arguments = vec!["-w", "status %{http_code}"];
     arguments.splice(..0, line.split_whitespace());

@@ -240,3 +240,21 @@ fn a_server_that_stays_open_is_named() {
     let warnings = ["`GET /{id}` from", "no rules for shop/deploy/api"];
     check(&[], &rows, &workloads, &[], &warnings);
 }
+
+#[test]
+fn a_long_window_admits_a_nightly_job_and_keeps_the_paths_of_other_clients() {
+    let workloads = [workload(pod("api", "api-1"), "app=api")];
+    let rows = [
+        call("nightly", deployment("api"), ""),
+        call("web", deployment("api"), ""),
+        call("web", deployment("api"), "GET /cart"),
+    ];
+    let nightly =
+        json!({"from": [{"identities": [identity("nightly")]}], "to": [{"ports": [8080]}]});
+    let expected = [policy("allow-api", &[nightly, rule(&["web"], "/cart")])];
+    let warnings = [
+        "allow-api admits only the recent",
+        "allow-api allows every path",
+    ];
+    check(&["-t", "24h"], &rows, &workloads, &expected, &warnings);
+}

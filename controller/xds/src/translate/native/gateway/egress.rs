@@ -35,7 +35,9 @@ pub(super) fn services(mesh: &Mesh, gateway: &ResolvedGateway) -> Vec<v1::Egress
 
         let cluster = port_ref(target);
         let settings = policy(mesh, &cluster);
-        let timeout = settings.last_connect_timeout.unwrap_or(settings.connect_timeout);
+        let timeout = settings
+            .last_connect_timeout
+            .unwrap_or(settings.connect_timeout);
         services.push(v1::EgressService {
             name: cluster.to_string(),
             port: u32::from(target.port.port),

@@ -4,7 +4,9 @@
 use super::*;
 
 fn nonzero_series(text: &str) -> String {
-    let translated = parse_envoy_stats(text).encode().unwrap();
+    let translated = parse_envoy_stats(text, &super::Metrics::new())
+        .encode()
+        .unwrap();
     let is_nonzero = |line: &&str| !line.starts_with('#') && !line.ends_with(" 0");
     let mut series: Vec<&str> = translated.lines().filter(is_nonzero).collect();
     // The order within a family is that of a hash table.

@@ -3,14 +3,14 @@
 use tonic::Status;
 use xds_api::maille::v1 as api;
 
-use super::Principal;
+use crate::admin::Principal;
 use controller_core::consensus::{Consensus, accepted};
 use controller_model::command::SetMaintenance;
 use controller_model::upgrade::HOSTS_LEVEL;
 use controller_model::{Command, Health, Mesh, Name};
 
 /// Begins or ends a host's maintenance.
-pub(super) async fn set(
+pub(in crate::admin) async fn set(
     consensus: &dyn Consensus,
     principal: &Principal,
     request: api::SetMaintenanceRequest,
