@@ -435,7 +435,7 @@ features! {
     EgressGateway {
         label: "`ExternalService`: `gateway`",
         envoy: Partial(
-            "all traffic to the hosts fails; on a `tcp` port, so does that to unlisted servers",
+            "all traffic to the hosts fails; on a `tcp` port, so does that to other servers",
         ),
         grpc: Ignored("the application connects directly, and so bypasses the gateway"),
     }

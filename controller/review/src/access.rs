@@ -157,7 +157,14 @@ impl<'m> PortChange<'_, 'm> {
         let finding = self.new.iter().find_map(|server| {
             let workload = server.workload.as_ref()?;
             let clients = if equivalence::admits_nothing(after, server) {
-                "all clients".to_owned()
+                let has_exceptions = after.mesh_wide_policies().any(|(_, spec)| {
+                    spec.action == Action::Allow && after.is_under_mesh_wide(spec, workload)
+                });
+                if has_exceptions {
+                    "all clients but those of mesh-wide policies".to_owned()
+                } else {
+                    "all clients".to_owned()
+                }
             } else {
                 // The policies of other Services are not meant for the clients of this one.
                 let lost = self.former_policies().find(|policy| {

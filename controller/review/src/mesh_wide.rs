@@ -6,10 +6,19 @@ use controller_model::{Kind, ObjectKey};
 use crate::change::Change;
 use crate::finding::{Code, Finding};
 
-/// Finds the `Deny` policies that a namespace loses through its labels.
+/// Finds the `Deny` policies that enter audit mode, or that a namespace loses through its labels.
 pub(crate) fn find(change: &Change<'_>) -> Vec<Finding> {
     let (before, after) = (change.before, change.after);
     let mut findings = Vec::new();
+    for key in &change.affected.objects {
+        let (old, new) = (before.mesh_wide_policy(key), after.mesh_wide_policy(key));
+        if old.is_some_and(|it| it.action == Action::Deny && !it.audit)
+            && new.is_some_and(|it| it.audit)
+        {
+            let text = "the policy is no longer enforced, so the requests that it rejected now pass; to try a stricter version, audit it as a second policy";
+            findings.push(Finding::new(Code::Opened, key, text.to_owned()));
+        }
+    }
     let changed = change.affected.objects.iter();
     for namespace in changed.filter(|key| key.kind() == Kind::Namespace) {
         let name = &namespace.name.name;
@@ -82,5 +91,22 @@ mod tests {
         assert!(
             write(&mut log, &namespace("dev")).contains("no longer selects the namespace default")
         );
+    }
+
+    #[test]
+    fn a_deny_that_closes_plaintext_or_enters_audit_mode_is_reported_once() {
+        let mut log = TestLog::new();
+        log.run(Command::Register(instance("web-1", 1)));
+        let of_sandbox = |fields: &str| {
+            deny(fields).replace(
+                "to: [{methods: [DELETE]}]",
+                "from: [{namespaces: [sandbox]}]",
+            )
+        };
+        let enforced = of_sandbox("namespaceSelector: {}");
+        assert!(write(&mut log, &enforced).contains("plaintext clients are denied too"));
+        assert_eq!(write(&mut log, &enforced.replace("sandbox", "test")), "");
+        let audited = of_sandbox("namespaceSelector: {}, audit: true");
+        assert!(write(&mut log, &audited).contains("no longer enforced"));
     }
 }

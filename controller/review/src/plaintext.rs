@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use controller_capabilities::servers::equivalence::{self, PortRule};
 use controller_capabilities::servers::{Server, future_workload};
 use controller_model::kinds::authorization_policy::Source;
-use controller_model::kinds::{Action, MtlsMode};
+use controller_model::kinds::{Action, AuthorizationPolicySpec, MtlsMode};
 use controller_model::policies::defaults::POLICY_DEFAULTS_LEVEL;
 use controller_model::policies::hops::ServicePortName;
 use controller_model::policies::server_policy::{ServerPolicy, ServerSpec};
@@ -34,7 +34,8 @@ pub fn plaintext_changes(mesh: &Mesh, is_visible: &dyn Fn(&str) -> bool) -> BTre
 
 /// Returns the field path and a warning if a written policy starts to deny plaintext clients.
 pub(crate) fn warning(meshes: [&Mesh; 2], object: &AnyObject) -> Option<(String, String)> {
-    let (owner, port) = closed_port(meshes, &object.key())?;
+    let key = object.key();
+    let (owner, port) = closed_port(meshes, &key).or_else(|| closed_mesh_wide(meshes, &key))?;
     let text = format!(
         "a denied client could hide its identity, so plaintext clients are denied too, as on port \
          {port} of {owner}; exempt any unmeshed clients with `notNetworks`, but list only their \
@@ -78,6 +79,32 @@ fn closed_port([before, after]: [&Mesh; 2], key: &ObjectKey) -> Option<(String, 
         for port in after.service(&service).into_iter().flat_map(|it| &it.ports) {
             if closes_idle([before, after], &policy, &(service.clone(), port.port)) {
                 return Some((format!("Service {service}"), port.port));
+            }
+        }
+    }
+    None
+}
+
+/// Like [`closed_port`], for the first version of a mesh-wide policy that denies plaintext.
+fn closed_mesh_wide([before, after]: [&Mesh; 2], key: &ObjectKey) -> Option<(String, u16)> {
+    let denies_plaintext = |spec: &&AuthorizationPolicySpec| {
+        let mut sources = spec.rules.iter().flat_map(|rule| &rule.from);
+        !spec.audit && sources.any(|source| after.plaintext_source(spec, source).is_some())
+    };
+    let spec = after.mesh_wide_policy(key).filter(denies_plaintext)?;
+    if before
+        .mesh_wide_policy(key)
+        .filter(denies_plaintext)
+        .is_some()
+    {
+        return None;
+    }
+    for workload in after.workloads_under_mesh_wide(spec) {
+        let listed = after.listed_ports(spec.selection(), &workload);
+        for port in plaintext_ports(after, &workload) {
+            let is_covered = spec.ports.is_empty() || listed.contains(&port);
+            if is_covered && allows_plaintext(after, &Server::new(after, &workload, port)) {
+                return Some((workload.to_string(), port));
             }
         }
     }

@@ -10,7 +10,7 @@ pub use certificate::CertificateNames;
 
 use crate::jwt::Claims;
 use crate::matcher::RequestPath;
-use crate::snapshot::{AuthCheck, InboundPort, MtlsMode, Rule, RuleAction};
+use crate::snapshot::{AuthCheck, InboundPort, MtlsMode, Pattern, Rule, RuleAction};
 use headers::Interpretations;
 use http::HeaderMap;
 use http::request::Parts;
@@ -200,20 +200,24 @@ pub fn may_drain(
 /// Returns the policy for an opaque connection whose host is known, because the proxy itself
 /// connects to it. Conditions on hosts are then decided, and need no request.
 pub fn for_host(port: &InboundPort, host: &str) -> InboundPort {
+    let mut port = port.clone();
+    for rule in &mut port.rules {
+        decide_hosts(rule, host);
+    }
+    port
+}
+
+/// Replaces the conditions of a rule on hosts with their result.
+pub fn decide_hosts(rule: &mut Rule, host: &str) {
     let is_in = |list: &[Arc<str>]| {
         headers::matches_host(Some(host), &HeaderMap::new(), list, Interpretations::All)
     };
-    let mut port = port.clone();
-    port.default_deny |= port
-        .rules
-        .iter()
-        .any(|rule| rule.action == RuleAction::Allow);
-    port.rules.retain_mut(|rule| {
-        let hosts = std::mem::take(&mut rule.conditions.hosts);
-        let not_hosts = std::mem::take(&mut rule.conditions.not_hosts);
-        (hosts.is_empty() || is_in(&hosts)) && !is_in(&not_hosts)
-    });
-    port
+    let hosts = std::mem::take(&mut rule.conditions.hosts);
+    let not_hosts = std::mem::take(&mut rule.conditions.not_hosts);
+    if !(hosts.is_empty() || is_in(&hosts)) || is_in(&not_hosts) {
+        // No client has this identity. The rule stays, because an Allow rule also closes the port.
+        rule.identities = vec![Pattern::new("")];
+    }
 }
 
 /// Returns whether one rule matches, as [`authorize`] evaluates a rule of its action.

@@ -323,6 +323,21 @@ all:
     after: maille delete -f input.yaml --timeout 2m
     each: created
     awaitsReview: true
+  - run: maille apply -f input.yaml --timeout 2m
+    case: mesh-wide policies
+    input: |
+      apiVersion: maille.dev/v1alpha1
+      kind: AuthorizationPolicy
+      metadata: {namespace: maille-system, name: scrape}
+      spec: {namespaceSelector: {}, rules: [{from: [{namespaces: ["monitoring-{run}"]}]}]}
+      ---
+      apiVersion: maille.dev/v1alpha1
+      kind: AuthorizationPolicy
+      metadata: {namespace: maille-system, name: no-sandbox}
+      spec: {namespaceSelector: {}, action: Deny, rules: [{from: [{namespaces: ["sandbox-{run}"]}]}]}
+    after: maille delete -f input.yaml --timeout 2m
+    prints: no-sandbox created
+    awaitsReview: true
   - {run: maille diff -f all.yaml, case: no change, prints: no prox}
   - run: maille diff -f input.yaml
     case: every policy

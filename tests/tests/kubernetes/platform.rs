@@ -27,8 +27,12 @@ fn egress_has_a_gateway_telemetry_has_settings_and_a_first_call_needs_no_control
         );
         cluster.run_as_user(&script).await?;
         let mut web = server("web", 1);
-        web[1]["spec"]["template"]["metadata"]["annotations"] =
-            json!({"config.maille.dev/scope": "./*, partner/vault"});
+        let pod = &mut web[1]["spec"]["template"];
+        pod["metadata"]["annotations"] = json!({"config.maille.dev/scope": "./*, partner/vault"});
+        pod["spec"]["containers"] = json!([{
+            "name": "app", "image": "localhost/busybox:1", "command": ["httpd", "-f", "-p", "8080"],
+            "ports": [{"name": "http", "containerPort": 8080}],
+        }]);
         for (namespace, name, objects) in [
             (NAMESPACE, "web", web),
             (NAMESPACE, "api", server("api", 1)),

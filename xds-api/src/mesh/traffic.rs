@@ -199,3 +199,5 @@ impl TrafficRow {
 
 /// The most bounds of a latency histogram in a proxy's metrics.
 pub const MAX_HISTOGRAM_BUCKETS: usize = 32;
+/// The start of a JWT. An access log hides a header that has one, whatever its name is.
+pub const JWT_PREFIX: &str = "eyJ";

@@ -117,6 +117,10 @@ impl FlowScope {
             }
             Kind::Gateway | Kind::ListenerSet => {
                 let gateway = mesh.gateway_of(key)?;
+                // The flows through an egress gateway name only their client and their host.
+                if !mesh.egress_targets(&gateway).is_empty() {
+                    return None;
+                }
                 self.gateway_namespaces.insert(gateway.namespace);
             }
             kind if kind.is_route() => {

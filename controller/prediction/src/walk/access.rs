@@ -31,6 +31,8 @@ pub(super) struct Site<'a> {
     pub(super) view: View,
     pub(super) port: u16,
     pub(super) client: ClientAttributes<'a>,
+    /// The host of an opaque connection, which only an egress gateway knows.
+    pub(super) opaque_host: Option<&'a str>,
     /// Lists the `Allow` policies. One without a rule for the port is not in the configuration.
     pub(super) allow_policies: &'a dyn Fn() -> Vec<String>,
 }

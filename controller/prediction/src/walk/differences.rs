@@ -85,6 +85,7 @@ impl Walk<'_, '_> {
                 .is_some_and(|it| !it.is_foreign && self.is_hidden(&it.namespace)),
             port: site.port,
             head: branch.request(),
+            opaque_host: site.opaque_host,
             unknowns: &branch.unknowns,
         };
         match denial {

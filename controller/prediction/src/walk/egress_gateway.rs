@@ -96,6 +96,7 @@ impl Walk<'_, '_> {
             enforcer: proxy.enforcer(),
             view: proxy.view,
             port: served.port,
+            opaque_host: is_opaque.then_some(&host),
             client: ClientAttributes {
                 peer: sender.client.peer.as_ref(),
                 address: address.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),

@@ -54,6 +54,7 @@ impl Edge<'_> {
             enforcer: self.sender.enforcer(),
             view: self.sender.view,
             port: self.port,
+            opaque_host: None,
             client: ClientAttributes {
                 peer: None,
                 address: self.address,

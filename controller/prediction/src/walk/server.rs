@@ -212,6 +212,7 @@ impl Walk<'_, '_> {
             },
             view,
             port: number,
+            opaque_host: None,
             client: ClientAttributes {
                 peer,
                 address: address.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),

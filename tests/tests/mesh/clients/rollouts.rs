@@ -124,7 +124,7 @@ async fn a_diff_predicts_the_pushes_to_native_envoy_and_grpc_clients() -> anyhow
     let unaffected = Fleet::start(&cluster, "apart", 3, "out/other.shop:80", "").await?;
     let plan = SidecarSpec::client(NAMESPACE, "envoy").with_kind(SidecarKind::Envoy);
     let envoy = Sidecar::start(&cluster, plan).await?;
-    let native = Sidecar::start(&cluster, SidecarSpec::client(NAMESPACE, "native")).await?;
+    let native = Sidecar::start(&cluster, SidecarSpec::client("apart", "native")).await?;
     let app_target = target("rolled");
     let app =
         XdsWatcher::start(&cluster, "program", GrpcLibrary::C, (&app_target, "x-mark")).await?;
@@ -180,7 +180,7 @@ async fn a_diff_predicts_the_pushes_to_native_envoy_and_grpc_clients() -> anyhow
         );
     }
     ensure!((0..unaffected.count()).all(|number| unaffected.take_updates(number).is_empty()));
-    ensure!(expected.contains_key("shop/envoy") && !expected.contains_key("shop/native"));
+    ensure!(expected.contains_key("shop/envoy") && !expected.contains_key("apart/native"));
     for (node, before) in &resources_before {
         let resources_now = client_resources(&cluster, node).await?;
         let new = resources_now.difference(before);

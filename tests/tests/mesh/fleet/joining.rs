@@ -1,5 +1,7 @@
 //! What a reusable token or a JWT admits, and what binds a host to its name and labels.
 
+use std::time::Duration;
+
 use anyhow::ensure;
 use maille_tests::check::Checker;
 use maille_tests::cluster::Cluster;
@@ -8,6 +10,7 @@ use maille_tests::mesh::{NAMESPACE, object_in, service};
 use maille_tests::sidecar::{Sidecar, SidecarSpec};
 use maille_tests::{client, ports, wait};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::{GroupToken, TIMEOUT, await_endpoints, labelled, run, status};
 
@@ -62,6 +65,8 @@ async fn a_token_admits_only_its_identity_labels_and_network_while_it_is_valid()
 -> anyhow::Result<()> {
     let cluster = cluster_with_services().await?;
     let expiring = GroupToken::create(&cluster, "--lifetime 1s").await?;
+    // An expiry is a whole second.
+    let expired_at = Instant::now() + Duration::from_secs(2);
     let token = GroupToken::create(&cluster, "--network 127.0.0.0/8").await?;
     let mut admitted = start(&cluster, &token, "a", |_| ()).await?;
     admitted.ready().await?;
@@ -90,11 +95,9 @@ async fn a_token_admits_only_its_identity_labels_and_network_while_it_is_valid()
         "unknown join token",
     )
     .await?;
-    wait::until_slow("the token expires", TIMEOUT, async || {
-        let late = start(&cluster, &expiring, "d", |_| ()).await?;
-        await_refusal(&late, "expired").await
-    })
-    .await?;
+    tokio::time::sleep_until(expired_at).await;
+    let late = start(&cluster, &expiring, "d", |_| ()).await?;
+    await_refusal(&late, "expired").await?;
 
     admitted.restart().await?;
     admitted.ready().await?;

@@ -41,7 +41,7 @@ fn a_sidecar_preloads_its_scope_or_else_the_first_64_services_of_its_namespace()
         let mut mesh = Mesh::start("http", &["api"]).await?;
         let port = mesh.caller.outbound.port();
         let script = format!(
-            "ip route add 240.0.0.0/4 dev lo
+            "ip route add 240.0.0.0/4 dev lo src 127.0.0.1
              iptables -t nat -A OUTPUT -p tcp -d 240.0.0.0/4 -j REDIRECT --to-ports {port}"
         );
         let output = process::run("sh".as_ref(), &["-ec", &script], TIMEOUT).await?;

@@ -79,7 +79,8 @@ async fn a_selector_switch_keeps_the_policy_whichever_proxy_lags(
 async fn only_a_proxy_that_routes_to_the_former_server_delays_a_handover_and_it_is_named()
 -> anyhow::Result<()> {
     let mut mesh = Mesh::start("http", &["blue", "green"]).await?;
-    let unrelated = Sidecar::start(&mesh.cluster, SidecarSpec::client(NAMESPACE, "batch")).await?;
+    // A sidecar of the same namespace would preload the Service.
+    let unrelated = Sidecar::start(&mesh.cluster, SidecarSpec::client("jobs", "batch")).await?;
     let web = mesh.add_service("web", "blue").await?;
     let blue = mesh.add_service("blue", "blue").await?;
     let issuers = json!({"issuers": [inline_issuer_and_token()?.0]});

@@ -69,11 +69,13 @@ async fn an_allow_only_adds_access_and_no_namespace_overrides_a_deny(
     let production = json!({"matchLabels": {"tier": "production"}});
     let (issuer, _) = inline_issuer_and_token()?;
     let jwt = json!({"targetRef": {"name": "api"}, "issuers": [issuer]});
+    let audited = json!({"audit": true, "rules": [{"to": [{"paths": ["/"]}]}]});
     let steps = [
         (
             mesh_wide("scrape", "Allow", &json!({}), "/metrics"),
             [200, 200, 200],
         ),
+        (object("AuthorizationPolicy", "trial", &audited), [200; 3]),
         (own(true, json!(["/"])), [200, 200, 403]),
         (own(false, json!(["/admin"])), [403, 200, 200]),
         (

@@ -14,7 +14,7 @@ for_each_kind!(metrics_and_logs_follow_the_settings_without_a_restart);
 
 /// Envoy flushes its latency histograms every 5 s.
 const TIMEOUT: Duration = Duration::from_secs(20);
-const REQUEST: &str = "GET /cart x-tenant=ann authorization=swordfish x-next=/a?code=swordfish";
+const REQUEST: &str = "GET /cart x-tenant=ann authorization=swordfish x-next=/a?code=swordfish x-id=eyJhbGciOiJFUzI1NiJ9.e30.c2ln";
 
 /// Returns the last complete line of a proxy's access log.
 fn last_line(sidecar: &Sidecar) -> anyhow::Result<Value> {
@@ -34,8 +34,8 @@ async fn metrics_and_logs_follow_the_settings_without_a_restart(
     let settings = json!({
         "metrics": {"buckets": ["250ms", "90s"], "zone": true, "labels": ["app", "absent"]},
         "accessLog": {
-            "format": "json", "outbound": true, "fields": ["direction", "status", "peer"],
-            "headers": ["X-Tenant", "Authorization", "x-next", "x-absent"],
+            "format": "json", "outbound": true, "fields": ["status", "peer"],
+            "headers": ["X-Tenant", "Authorization", "x-next", "x-id", "x-absent"],
         },
     });
     let objects = [
@@ -52,7 +52,7 @@ async fn metrics_and_logs_follow_the_settings_without_a_restart(
     let is_native = kinds[0] == SidecarKind::Native;
     let mut expected = json!({
         "status": 200, "peer": mesh.caller.identity(),
-        "header_x_tenant": "ann", "header_authorization": "*",
+        "header_x_tenant": "ann", "header_authorization": "*", "header_x_id": "*",
         // Envoy hides the names of parameters too.
         "header_x_next": if is_native { "/a?code=*" } else { "/a?*" },
     });

@@ -11750,6 +11750,7 @@ pub struct EgressService {
     /// The name of the workloads' cluster, which their streams have in `maille-port`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// The port of the servers, which is the one that policies name.
     #[prost(uint32, tag = "2")]
     pub port: u32,
     #[prost(enumeration = "external_port::HostSource", tag = "3")]

@@ -92,9 +92,9 @@ fn evaluate(response: &api::ProxiesResponse, lifetime: i64, now: i64) -> Vec<Fin
                 if proxy.is_silent {
                     format!("{} (silent; if it is gone, run `maille delete workload`)", proxy.node)
                 } else if proxy.is_node_proxy {
-format!("{} (node mode; its node's daemon starts it, so check that pod)", proxy.node)
-} else {
-name(proxy)
+                    format!("{} (node mode; check its node's daemon)", proxy.node)
+                } else {
+                    name(proxy)
                 }
             }),
             &format!(

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use http::header::HOST;
 use proxy_rules::snapshot::{ClaimRule, HeaderRule, Pattern, Rule, RuleAction, RuleConditions};
 use xds_api::runtime::path::encode_non_ascii;
 
@@ -163,7 +162,7 @@ impl Checker<'_> {
         }
         let method = traffic.request(|head| Actual::new("the method is", &head.method));
         let path = traffic.request(|head| Actual::new("the path is", head.uri.path()));
-        let host = traffic.request(|head| Actual::header(head, HOST.as_str()));
+        let host = traffic.host();
         self.check("methods", &to.methods, &method, |rule, list| {
             rule.methods = shared(list);
         });

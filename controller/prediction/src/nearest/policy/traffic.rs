@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
+use http::header::HOST;
 use http::request::Parts;
 use proxy_rules::jwt::Claims;
-use proxy_rules::policy::{ClientAttributes, PeerIdentity, RequestAttributes, rule_matches};
+use proxy_rules::policy::{
+    ClientAttributes, PeerIdentity, RequestAttributes, decide_hosts, rule_matches,
+};
 use proxy_rules::snapshot::Rule;
 
 use crate::nearest::Actual;
@@ -22,6 +25,7 @@ pub(crate) struct Traffic<'a> {
     pub(crate) port: u16,
     /// `None` for an opaque connection.
     pub(crate) head: Option<&'a Parts>,
+    pub(crate) opaque_host: Option<&'a str>,
     pub(crate) unknowns: &'a Unknowns,
 }
 
@@ -40,7 +44,18 @@ impl Traffic<'_> {
             .head
             .map(|it| RequestAttributes::new(it, it.extensions.get::<Claims>()));
         let relaxed = self.unknowns.relax_rule(rule, self.head);
-        rule_matches(relaxed.as_ref().unwrap_or(rule), client, request.as_ref())
+        let mut rule = relaxed.unwrap_or_else(|| rule.clone());
+        if let Some(host) = self.opaque_host {
+            decide_hosts(&mut rule, host);
+        }
+        rule_matches(&rule, client, request.as_ref())
+    }
+
+    pub(super) fn host(&self) -> Actual {
+        match self.opaque_host {
+            Some(host) => Actual::new("the host is", host),
+            None => self.request(|head| Actual::header(head, HOST.as_str())),
+        }
     }
 
     pub(super) fn identity(&self) -> Actual {

@@ -102,7 +102,7 @@ pub const FIELDS: [&str; 26] = [
 ];
 
 /// The parts of a header's name that mark its value as a credential.
-const CREDENTIAL_MARKS: [&str; 11] = [
+const CREDENTIAL_MARKS: [&str; 12] = [
     "assertion",
     "auth",
     "cookie",
@@ -114,6 +114,7 @@ const CREDENTIAL_MARKS: [&str; 11] = [
     "session",
     "signature",
     "token",
+    "websocket-protocol",
 ];
 
 /// Returns the field that has a header's value.

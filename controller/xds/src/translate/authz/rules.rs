@@ -140,14 +140,16 @@ impl<'a> WorkloadRules<'a> {
         let denied = self.unenforceable.iter();
         let denied = denied.filter(|(number, _)| Some(*number) == port);
         rules.extend(denied.map(|(_, rule)| rule.clone()));
-        // On an open port, an Allow rule would add nothing.
-        let needs_allow = || self.denies_by_default(port) || !self.audited_by(port).is_empty();
         for policy in self.applied_policies(port) {
-            if policy.spec.is_mesh_wide() && policy.spec.action == Action::Allow && !needs_allow() {
-                continue;
-            }
-            for rule in &policy.spec.rules {
-                rules.extend(policy.expand(self.mesh, rule, port));
+            let written = policy.spec.rules.iter();
+            let expanded = written.flat_map(|rule| policy.expand(self.mesh, rule, port));
+            let only_adds = policy.spec.is_mesh_wide() && policy.spec.action == Action::Allow;
+            // An enforced Allow rule would close an open port. There, it only matters to an audit.
+            if !only_adds || self.denies_by_default(port) {
+                rules.extend(expanded);
+            } else if !self.audited_by(port).is_empty() {
+                let action = RuleAction::WouldAllow as i32;
+                rules.extend(expanded.map(|rule| v1::AuthorizationRule { action, ..rule }));
             }
         }
         rules

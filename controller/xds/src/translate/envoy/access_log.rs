@@ -10,6 +10,7 @@ use xds_api::envoy::config::core::v3::{
 use xds_api::envoy::extensions::access_loggers::stream::v3::StdoutAccessLog;
 use xds_api::envoy::extensions::access_loggers::stream::v3::stdout_access_log::AccessLogFormat;
 use xds_api::envoy::extensions::formatter::cel::v3::Cel;
+use xds_api::traffic::JWT_PREFIX;
 
 use crate::translate::messages::{extension, pack, string_struct};
 use crate::translate::workload::logged_header;
@@ -96,7 +97,11 @@ impl AccessLogBuilder<'_> {
             let value = if header.is_hidden {
                 "'*'".to_owned()
             } else {
-                url(&format!("request.headers['{name}']"))
+                let value = format!("request.headers['{name}']");
+                format!(
+                    "({value}.contains('{JWT_PREFIX}') ? '*' : ({}))",
+                    url(&value)
+                )
             };
             let format = format!("%TYPED_CEL('{name}' in request.headers ? {value} : null)%");
             headers.push((header.field, format));

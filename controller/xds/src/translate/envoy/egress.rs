@@ -89,9 +89,9 @@ pub(super) fn listener(
         builder.add_chains(&[], BLACKHOLE);
     } else {
         builder.add_chains(&[], default_cluster(mesh, namespace));
-    }
-    if !ranges.is_empty() {
-        builder.add_chains(&ranges, PASSTHROUGH);
+        if !ranges.is_empty() {
+            builder.add_chains(&ranges, PASSTHROUGH);
+        }
     }
     // This listener also gets the connections to its port of any Service outside the scope.
     if let Some(mut refused) = shared::out_of_scope(mesh, workload) {

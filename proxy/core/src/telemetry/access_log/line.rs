@@ -8,6 +8,7 @@ use proxy_rules::snapshot::AccessLogConfig;
 use serde::Serialize;
 use std::borrow::Cow;
 use std::io::Write;
+use xds_api::traffic::JWT_PREFIX;
 
 /// A buffer size that fits most lines.
 const LINE_CAPACITY: usize = 512;
@@ -63,7 +64,10 @@ pub(super) fn json(record: &Record, details: &RecordDetails, config: &AccessLogC
     line.put("time", format_args!("{:.3}", details.time));
     // A gateway's records are outbound too, but their peer is the client.
     let is_own_call = record.direction == Direction::Outbound && !record.is_ingress;
-    line.put_optional("direction", is_own_call.then_some("outbound"));
+    if is_own_call {
+        // Other fields mean the opposite end here, so no choice of fields omits this one.
+        line.write("direction", "outbound");
+    }
     line.put("service", &record.service);
     line.put("protocol", request.map_or("tcp", |r| r.protocol));
     line.put_optional("method", request.map(|r| &r.method));
@@ -102,7 +106,9 @@ pub(super) fn json(record: &Record, details: &RecordDetails, config: &AccessLogC
     let values = request.iter().flat_map(|request| &request.logged_headers);
     for (header, value) in config.headers.iter().zip(values) {
         match value {
-            Some(_) if header.is_hidden => line.write(&header.field, HIDDEN),
+            Some(value) if header.is_hidden || value.contains(JWT_PREFIX) => {
+                line.write(&header.field, HIDDEN)
+            }
             // A value may be a URL, as in `referer`.
             Some(value) => line.write(&header.field, redact(value, visible)),
             None => {}

@@ -175,6 +175,40 @@ fn traffic_leaves_only_through_the_gateway_which_knows_the_client() {
     });
 }
 
+#[test]
+fn a_namespace_cannot_rename_a_port_past_a_policy_and_diff_sees_the_flows() {
+    run_in_netns(async {
+        set_up_network().await?;
+        dns::serve((RESOLVER, 53).into(), &[("db.test", PRIMARY)]).await?;
+        let _servers = start_servers(PRIMARY).await?;
+        let mesh = Mesh::start("http", &[]).await?;
+        redirect_client(&mesh).await?;
+        let db = service(NAMESPACE, &["db.test"]);
+        mesh.apply(&[gateway(&json!({"from": "All"})), db.clone()].join("\n---\n"))
+            .await?;
+        let _proxy = start_gateway(&mesh, "first").await?;
+        await_statuses(["200"; 3]).await?;
+
+        let only_database = policy("database", "Allow", &json!([{"to": [{"ports": [5432]}]}]));
+        wait::until_slow("`diff` predicts the denials", TIMEOUT, async || {
+            call_every_port(PRIMARY).await?;
+            let output = mesh
+                .cluster
+                .cli_with_file(&["diff"], &only_database)
+                .await?;
+            ensure!(output.stdout.contains("db.test"), "{output:?}");
+            Ok(())
+        })
+        .await?;
+        mesh.apply(&only_database).await?;
+        await_statuses(["403", "000", "200"]).await?;
+        let mut renamed: Value = serde_json::from_str(&db)?;
+        renamed["spec"]["ports"][2]["targetPort"] = json!(80);
+        mesh.apply(&renamed.to_string()).await?;
+        await_statuses(["403", "000", "000"]).await
+    });
+}
+
 /// Checks that the gateway counts by identity, and that the statistics name the host.
 async fn check_counts(mesh: &Mesh, gateway: &Sidecar) -> anyhow::Result<()> {
     let metrics = gateway.metrics().await?;

@@ -25,10 +25,12 @@ pub(super) fn services(mesh: &Mesh, gateway: &ResolvedGateway) -> Vec<v1::Egress
         // The proxy would get no key for the client certificate.
         servers.tls.take_if(|_| admitted.is_empty());
 
+        // A namespace chooses the `port` of its own ExternalService, so policies see the server's.
+        let port = target.port.target();
         let site = PolicySite {
             mesh,
             gateway: &gateway.name,
-            port: target.port.port,
+            port,
         };
         let mut access = site.translate(&policies).unwrap_or_default();
         access.rules.splice(..0, admission_rule(admitted));
@@ -40,7 +42,7 @@ pub(super) fn services(mesh: &Mesh, gateway: &ResolvedGateway) -> Vec<v1::Egress
             .unwrap_or(settings.connect_timeout);
         services.push(v1::EgressService {
             name: cluster.to_string(),
-            port: u32::from(target.port.port),
+            port: u32::from(port),
             host_source: host_source(target) as i32,
             servers: Some(servers),
             connect_timeout: Some(duration(timeout)),
