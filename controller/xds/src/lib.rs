@@ -41,5 +41,7 @@ pub use translate::native::{DEFAULT_TTL_SECONDS, egress_policy};
 pub use translate::protection;
 pub use translate::{CONNECT_TIMEOUT, gateway_identity, mtls_at, retain_eligible, revoked_peers};
 pub use translate::{LOGIN_CHANGE, LOGIN_HEADERS, is_login, login_changes, rejects_logins};
-pub use translate::{allow_policies, identity, ranked_matches, rule_number, served_gateway};
+pub use translate::{
+    allow_policies, gateway_replicas, identity, ranked_matches, rule_number, served_gateway,
+};
 pub use translate::{configured_mtls, default_algorithm};

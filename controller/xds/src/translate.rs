@@ -41,7 +41,7 @@ pub(super) use upstream::pods::PodTarget;
 pub use upstream::policy::{CONNECT_TIMEOUT, default_algorithm};
 pub use upstream::readiness::retain_eligible;
 pub use workload::gateway::gateway_identity;
-pub use workload::gateway::served_gateway;
+pub use workload::gateway::{replicas as gateway_replicas, served_gateway};
 pub use workload::identity;
 pub use workload::protection::protection;
 pub(crate) use workload::trace::WorkloadTracing;

@@ -3117,7 +3117,7 @@ pub struct TapFilter {
     /// A prefix of the path, without the query.
     #[prost(string, tag = "2")]
     pub path_prefix: ::prost::alloc::string::String,
-    /// If any of these three is set, one of them must match.
+    /// If any of these three or `or_denied` is set, one of them must match.
     #[prost(message, repeated, tag = "3")]
     pub statuses: ::prost::alloc::vec::Vec<tap_filter::StatusRange>,
     #[prost(uint32, repeated, tag = "4")]
@@ -3131,6 +3131,10 @@ pub struct TapFilter {
     /// The exact `Flow.error`, unless empty.
     #[prost(string, tag = "8")]
     pub error: ::prost::alloc::string::String,
+    /// Matches a denial as an alternative to the statuses, whereas `denied` requires one. An older
+    /// controller or proxy ignores it.
+    #[prost(bool, tag = "9")]
+    pub or_denied: bool,
 }
 /// Nested message and enum types in `TapFilter`.
 pub mod tap_filter {
@@ -3245,6 +3249,7 @@ pub struct TrafficSelector {
     #[prost(string, tag = "1")]
     pub namespace: ::prost::alloc::string::String,
     /// `Service`, `Workload`, or the kind of a pod's owner, such as `Deployment`. Empty: any kind.
+    /// Also `ServiceAccount`, and without a namespace `Address` or `Host`, as in `Party`.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
     /// Empty: all of that kind.
@@ -4114,6 +4119,9 @@ pub struct WhyRequest {
     /// Whether the request comes from a tap, which hides its token and the values in its query.
     #[prost(bool, tag = "10")]
     pub is_tapped: bool,
+    /// The server, if it is named as a resource. It then replaces the URL's host.
+    #[prost(message, optional, tag = "11")]
+    pub to: ::core::option::Option<TrafficSelector>,
 }
 impl ::prost::Name for WhyRequest {
     const NAME: &'static str = "WhyRequest";
@@ -4217,6 +4225,10 @@ pub struct Explanation {
     /// Proxies on the way that lag, or that do not support an object.
     #[prost(string, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The outcome if every registered endpoint were ready, which an outage does not change. An older
+    /// controller omits it.
+    #[prost(enumeration = "Outcome", optional, tag = "6")]
+    pub outcome_if_ready: ::core::option::Option<i32>,
 }
 impl ::prost::Name for Explanation {
     const NAME: &'static str = "Explanation";
@@ -4279,6 +4291,9 @@ pub struct FlowChange {
     pub rule: ::prost::alloc::string::String,
     #[prost(string, tag = "8")]
     pub text: ::prost::alloc::string::String,
+    /// Whether the client no longer runs, as a finished Job. The flow is evaluated as it was observed.
+    #[prost(bool, tag = "9")]
+    pub is_client_stopped: bool,
 }
 impl ::prost::Name for FlowChange {
     const NAME: &'static str = "FlowChange";
@@ -5631,13 +5646,17 @@ impl ::prost::Name for UnhealthyServicesRequest {
         "type.googleapis.com/maille.v1.UnhealthyServicesRequest".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UnhealthyServicesResponse {
+    /// The number of Services that have an outage.
     #[prost(uint64, tag = "1")]
     pub count: u64,
     /// The first of them, as `<namespace>/<name>`. At most 100.
     #[prost(string, repeated, tag = "2")]
     pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Those of Gateways, then of Services, and then of workloads. At most 100 of each kind.
+    #[prost(message, repeated, tag = "3")]
+    pub outages: ::prost::alloc::vec::Vec<Outage>,
 }
 impl ::prost::Name for UnhealthyServicesResponse {
     const NAME: &'static str = "UnhealthyServicesResponse";
@@ -5647,6 +5666,30 @@ impl ::prost::Name for UnhealthyServicesResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.UnhealthyServicesResponse".into()
+    }
+}
+/// Something that should work, and does not.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Outage {
+    /// `Gateway`, `Service` or `Workload`.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// A short sentence, such as `no proxy runs it`.
+    #[prost(string, tag = "4")]
+    pub cause: ::prost::alloc::string::String,
+}
+impl ::prost::Name for Outage {
+    const NAME: &'static str = "Outage";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.Outage".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.Outage".into()
     }
 }
 /// A port of a Service or of a workload.
@@ -8036,7 +8079,7 @@ pub mod admin_client {
             req.extensions_mut().insert(GrpcMethod::new("maille.v1.Admin", "Health"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the Services that have a port without a healthy endpoint.
+        /// Lists the Gateways, Services and workloads that should work, and do not.
         pub async fn unhealthy_services(
             &mut self,
             request: impl tonic::IntoRequest<super::UnhealthyServicesRequest>,
@@ -8960,7 +9003,7 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::HealthRequest>,
         ) -> std::result::Result<tonic::Response<super::HealthResponse>, tonic::Status>;
-        /// Lists the Services that have a port without a healthy endpoint.
+        /// Lists the Gateways, Services and workloads that should work, and do not.
         async fn unhealthy_services(
             &self,
             request: tonic::Request<super::UnhealthyServicesRequest>,

@@ -17,10 +17,7 @@ pub fn served_gateway<'a>(mesh: &'a Mesh, namespace: &str, identity: &str) -> Op
 }
 
 /// Returns a Gateway's proxies.
-pub(crate) fn replicas<'a>(
-    mesh: &'a Mesh,
-    gateway: &'a Name,
-) -> impl Iterator<Item = &'a Instance> {
+pub fn replicas<'a>(mesh: &'a Mesh, gateway: &'a Name) -> impl Iterator<Item = &'a Instance> {
     let identity = gateway_identity(mesh, gateway);
     let all = in_namespace(mesh.instances(), &gateway.namespace).map(|(_, entry)| &entry.instance);
     all.filter(move |instance| instance.identity == identity)
