@@ -43,7 +43,8 @@ pub(super) fn problem_type(problem: &Problem) -> Option<&str> {
 /// Describes an error. Users choose the URL, so only an ACME server's response is quoted.
 pub(super) fn describe(problem: &Problem) -> String {
     let Some(kind) = problem_type(problem) else {
-        return "the server's response is not an ACME error; check `acme.directory`".to_owned();
+        // ZeroSSL reports a failed validation as `"error": {}`.
+        return "the ACME server reports a failure without a reason".to_owned();
     };
     let causes = problem.subproblems.iter().map(|it| &it.detail);
     let details = [&problem.detail].into_iter().chain(causes).flatten();

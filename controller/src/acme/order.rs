@@ -4,14 +4,14 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 use instant_acme::{
-    Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier, NewOrder, Order,
-    OrderStatus,
+    Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Error, Identifier, NewOrder,
+    Order, OrderStatus,
 };
 use tokio::time::{Instant, sleep};
 use xds_api::backoff::Backoff;
 
 use super::certificate::{signing_request, validate};
-use super::error::{AttemptError, describe};
+use super::error::{AttemptError, describe, problem_type};
 use super::gateways::GatewayProxies;
 use super::plan::CertificatePlan;
 use super::renewal_info::certificate_id;
@@ -27,10 +27,15 @@ const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration:
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The age in seconds at which an order that the server does not complete is abandoned.
 const MAX_ORDER_AGE: i64 = 24 * 3600;
+/// The age in seconds at which an order that is still `pending` counts as a failed validation.
+/// ZeroSSL does not mark every failed one as `invalid`.
+const MAX_PENDING_AGE: i64 = 600;
 /// The 404 responses, about a minute of them, after which an order counts as lost.
 const MAX_MISSING: u32 = 5;
 /// Tokens have about 43 bytes.
 const MAX_TOKEN_BYTES: usize = 512;
+const VALIDATION_REMEDY: &str =
+    "check that the hostname resolves to the gateways, and that port 80 is open";
 
 /// One attempt to get a certificate.
 pub(super) struct OrderAttempt<'a> {
@@ -54,14 +59,23 @@ impl OrderAttempt<'_> {
         };
         if order.state().status == OrderStatus::Pending {
             self.answer_challenge(&mut order).await?;
+            // The polls follow the `Retry-After` of the order, and not that of its authorization.
+            order.refresh().await?;
         }
         self.poll_while(&mut order, OrderStatus::Pending).await?;
+        if order.state().status == OrderStatus::Pending {
+            return Err(unfinished_validation(now() - stored.created_at));
+        }
         if order.state().status == OrderStatus::Ready {
             let key = self.store.unseal(&self.plan.name(), &stored.key)?;
             let csr = signing_request(&self.plan.hostname, &key).map_err(AttemptError::internal)?;
             order.finalize_csr(&csr).await?;
         }
         self.poll_while(&mut order, OrderStatus::Processing).await?;
+        if order.state().status == OrderStatus::Processing {
+            let text = "the order is still `processing` at the ACME server";
+            return Err(AttemptError::Interrupted(text.to_owned()));
+        }
         if order.state().status == OrderStatus::Invalid {
             return Err(explain_invalid(&self.account, &mut order).await);
         }
@@ -74,17 +88,25 @@ impl OrderAttempt<'_> {
         validate(self.plan, &pem, key, now())
     }
 
-    /// Fetches the stored order. Returns `None` if it belongs to another account, or is lost.
+    /// Fetches the stored order. Returns `None` if it belongs to another account or is lost. After
+    /// an edit, which may follow a repair, an order that is not validated is replaced too.
     async fn resume(&self) -> Result<Option<(Order, AcmeOrder)>, AttemptError> {
-        let stored = self.plan.record(&*self.store.read().await?).order;
-        let Some(stored) = stored.filter(|it| {
+        let record = self.plan.record(&*self.store.read().await?);
+        let is_edited = record
+            .failure
+            .is_some_and(|it| it.revision != self.plan.revision);
+        let Some(stored) = record.order.filter(|it| {
             it.account == self.account.key_thumbprint() && now() - it.created_at < MAX_ORDER_AGE
         }) else {
             return Ok(None);
         };
         let fetched = self.account.order(stored.url.clone()).await;
         let result = match fetched.map_err(AttemptError::from) {
-            Ok(order) => Some((order, stored)),
+            Ok(mut order) => {
+                let status = order.state().status;
+                let is_unvalidated = matches!(status, OrderStatus::Pending | OrderStatus::Invalid);
+                (!(is_edited && is_unvalidated)).then_some((order, stored))
+            }
             Err(AttemptError::Rejected(_)) => None,
             Err(AttemptError::Missing(_)) if self.misses.fetch_add(1, Relaxed) >= MAX_MISSING => {
                 None
@@ -166,7 +188,12 @@ impl OrderAttempt<'_> {
         if challenge.status == ChallengeStatus::Pending {
             self.proxies.await_ack(self.identity, index).await?;
             // A server that validates at once responds with the result.
-            match challenge.set_ready().await.map_err(AttemptError::from) {
+            let result = challenge.set_ready().await;
+            if matches!(&result, Err(Error::Api(problem)) if problem_type(problem).is_none()) {
+                // Only the order's status tells whether such an error is final.
+                return Ok(());
+            }
+            match result.map_err(AttemptError::from) {
                 Err(AttemptError::Rejected(problem)) => return Err(failed_validation(&problem)),
                 result => result?,
             }
@@ -174,19 +201,18 @@ impl OrderAttempt<'_> {
         Ok(())
     }
 
+    /// Polls until the order has another status, or the next poll would exceed [`POLL_TIMEOUT`].
     async fn poll_while(&self, order: &mut Order, status: OrderStatus) -> Result<(), AttemptError> {
         let (started, mut backoff) = (Instant::now(), POLL_BACKOFF);
         while order.state().status == status {
             let asked = self
                 .transport
                 .retry_after()
-                .map_or(0, |at| at.saturating_sub(now()));
+                .map_or(0, |at| at.time().saturating_sub(now()));
             let asked = Duration::from_secs(u64::try_from(asked).unwrap_or(0));
             let delay = backoff.next_delay().max(asked);
             if started.elapsed().saturating_add(delay) > POLL_TIMEOUT {
-                let status = format!("{status:?}").to_lowercase();
-                let text = format!("the order is still `{status}` at the ACME server");
-                return Err(AttemptError::Interrupted(text));
+                break;
             }
             sleep(delay).await;
             order.refresh().await?;
@@ -205,9 +231,17 @@ async fn explain_invalid(account: &Account, order: &mut Order) -> AttemptError {
 }
 
 fn failed_validation(problem: &str) -> AttemptError {
-    AttemptError::Rejected(format!(
-        "{problem}; check that the hostname resolves to the gateways, and that port 80 is open"
-    ))
+    AttemptError::Rejected(format!("{problem}; {VALIDATION_REMEDY}"))
+}
+
+/// Returns the failure for an order that is still `pending` at an age in seconds.
+fn unfinished_validation(age: i64) -> AttemptError {
+    let text = format!("the order is still `pending` at the ACME server; {VALIDATION_REMEDY}");
+    if age < MAX_PENDING_AGE {
+        AttemptError::Interrupted(text)
+    } else {
+        AttemptError::Rejected(text)
+    }
 }
 
 async fn challenge_error(account: &Account, order_url: &str) -> Option<String> {
@@ -223,4 +257,21 @@ async fn challenge_error(account: &Account, order_url: &str) -> Option<String> {
 fn is_token(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     (1..=MAX_TOKEN_BYTES).contains(&text.len()) && text.bytes().all(is_allowed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_validation_that_never_finishes_counts_as_failed() {
+        assert!(matches!(
+            unfinished_validation(30),
+            AttemptError::Interrupted(_)
+        ));
+        assert!(matches!(
+            unfinished_validation(600),
+            AttemptError::Rejected(_)
+        ));
+    }
 }

@@ -17,7 +17,7 @@ use super::plan::CertificatePlan;
 use super::renewal_info::{is_worth_following, next_poll, suggested_window};
 use super::schedule::{next_attempt, record_failure, with_jitter};
 use super::store::AcmeStore;
-use super::transport::Transport;
+use super::transport::{RetryAfter, Transport};
 use controller_core::identity::now;
 use controller_model::security::acme::{AcmeCertificate, AcmeRecord};
 use controller_xds::gateway_identity;
@@ -116,7 +116,7 @@ impl Renewal {
                 return next_poll(Some(0), now());
             }
         }
-        next_poll(transport.retry_after(), now())
+        next_poll(transport.retry_after().map(RetryAfter::time), now())
     }
 
     /// Makes an attempt if one is due, and commits its result.

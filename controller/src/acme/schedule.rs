@@ -6,6 +6,7 @@ use xds_api::backoff::Backoff;
 
 use super::error::AttemptError;
 use super::plan::CertificatePlan;
+use super::transport::RetryAfter;
 use controller_model::security::acme::{AcmeFailure, AcmeRecord};
 
 /// Let's Encrypt allows five failed validations of a hostname in an hour. This causes four.
@@ -13,8 +14,10 @@ const AFTER_REJECTION: Backoff =
     Backoff::new(Duration::from_mins(1), Duration::from_hours(4)).with_factor(4);
 /// These attempts place no new order, so they count against no limit but that on requests.
 const AFTER_INTERRUPTION: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_mins(10));
-/// The limit on a server's `Retry-After`. The longest limits of Let's Encrypt last a week.
+/// The limit on the `Retry-After` of an error. The longest limits of Let's Encrypt last a week.
 const MAX_RETRY_AFTER: i64 = 7 * 24 * 3600;
+/// The limit on the `Retry-After` of a successful response. ZeroSSL suggests a day.
+const MAX_POLL_DELAY: i64 = 600;
 /// Prevents a loop of orders if a server issues certificates that expire at once.
 const MIN_RENEWAL_DELAY: i64 = 5;
 /// Three days for a certificate of 90 days.
@@ -47,12 +50,12 @@ pub(super) fn with_jitter(time: i64, now: i64, random: f64) -> i64 {
     time - (spread as f64 * random) as i64
 }
 
-/// Records a failed attempt. `retry_after` is the time that the server's last response named.
+/// Records a failed attempt. `retry_after` is from the server's last response.
 pub(super) fn record_failure(
     record: &mut AcmeRecord,
     plan: &CertificatePlan,
     error: &AttemptError,
-    retry_after: Option<i64>,
+    retry_after: Option<RetryAfter>,
     now: i64,
 ) {
     let previous = record.failure.take().unwrap_or_default();
@@ -81,11 +84,18 @@ pub(super) fn record_failure(
             failure.retry_at = retry_at(AFTER_REJECTION, failure.rejections);
         }
     }
-    let asked = retry_after.filter(|at| *at > now && failure.retry_at != 0);
-    if let Some(at) = asked {
-        failure.retry_at = failure.retry_at.max(at.min(now + MAX_RETRY_AFTER));
+    match (retry_after, error) {
+        (_, AttemptError::Waiting(_)) => {}
+        (Some(RetryAfter::Limit(at)), _) if at > now => {
+            failure.retry_at = failure.retry_at.max(at.min(now + MAX_RETRY_AFTER));
+            failure.limited_by.clone_from(&plan.issuer.directory);
+        }
+        (Some(RetryAfter::Poll(at)), AttemptError::Interrupted(_)) => {
+            failure.retry_at = failure.retry_at.max(at.min(now + MAX_POLL_DELAY));
+        }
+        _ => {}
     }
-    if asked.is_some() || matches!(error, AttemptError::RateLimited(_)) {
+    if matches!(error, AttemptError::RateLimited(_)) {
         failure.limited_by.clone_from(&plan.issuer.directory);
     }
     if matches!(error, AttemptError::Rejected(_)) {
@@ -139,7 +149,8 @@ mod tests {
 
     #[test]
     fn a_change_ends_the_backoff_unless_the_server_asked_for_it() {
-        let check = |retry_after: Option<i64>, next: CertificatePlan, expected: i64| {
+        let check = |limit: Option<i64>, next: CertificatePlan, expected: i64| {
+            let retry_after = limit.map(RetryAfter::Limit);
             let (mut record, error) = (AcmeRecord::default(), AttemptError::internal(""));
             record_failure(&mut record, &plan("a", "1"), &error, retry_after, NOW);
             assert_eq!(next_attempt(&next, &record), expected);
@@ -149,6 +160,20 @@ mod tests {
         check(Some(NOW + 900), plan("b", "2"), 0);
         check(Some(NOW - 900), plan("a", "1"), NOW + 2);
         check(Some(i64::MAX), plan("a", "1"), NOW + 7 * DAY);
+    }
+
+    #[test]
+    fn a_polling_hint_delays_only_the_same_order_and_only_briefly() {
+        let check = |error: AttemptError, seconds: i64, expected: i64| {
+            let mut record = AcmeRecord::default();
+            let hint = Some(RetryAfter::Poll(NOW + seconds));
+            record_failure(&mut record, &plan("a", "1"), &error, hint, NOW);
+            assert_eq!(next_attempt(&plan("a", "1"), &record), NOW + expected);
+            assert_eq!(next_attempt(&plan("a", "2"), &record), 0);
+        };
+        check(AttemptError::internal(""), 90, 90);
+        check(AttemptError::internal(""), DAY, 600);
+        check(AttemptError::Rejected(String::new()), DAY, 60);
     }
 
     #[test]

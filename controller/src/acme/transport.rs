@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, Request, Response};
+use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use instant_acme::{Account, AccountBuilder, BodyWrapper, BytesResponse, Error, Problem};
 use jiff::Timestamp;
@@ -19,12 +19,40 @@ use controller_core::identity::now;
 /// Some servers sign the certificate before they respond to the finalization.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The time that a `Retry-After` header names, in Unix seconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RetryAfter {
+    /// From a successful response: when to poll that one resource again (RFC 8555 §7.5.1).
+    Poll(i64),
+    /// From an error: when the server accepts requests again (RFC 8555 §6.6).
+    Limit(i64),
+}
+
+impl RetryAfter {
+    fn parse(response: &Response<Bytes>, now: i64) -> Option<Self> {
+        let now_timestamp = Timestamp::from_second(now).ok()?;
+        let delay = xds_api::retry_after::delay(response.headers(), now_timestamp)?;
+        let time = now.saturating_add_unsigned(delay.as_secs());
+        Some(if response.status().is_success() {
+            Self::Poll(time)
+        } else {
+            Self::Limit(time)
+        })
+    }
+
+    pub(super) const fn time(self) -> i64 {
+        match self {
+            Self::Poll(time) | Self::Limit(time) => time,
+        }
+    }
+}
+
 /// The connections of one attempt. Clones share their state.
 #[derive(Clone, Debug)]
 pub(super) struct Transport {
     client: Arc<HttpClient>,
     /// The library does not report this header with its errors.
-    retry_after: Arc<Mutex<Option<i64>>>,
+    retry_after: Arc<Mutex<Option<RetryAfter>>>,
 }
 
 impl Transport {
@@ -48,8 +76,8 @@ impl Transport {
         Account::builder_with_http(Box::new(self.clone()))
     }
 
-    /// Returns the `Retry-After` of the last response, in Unix seconds.
-    pub(super) fn retry_after(&self) -> Option<i64> {
+    /// Returns the `Retry-After` of the last response.
+    pub(super) fn retry_after(&self) -> Option<RetryAfter> {
         *self.retry_after.lock()
     }
 
@@ -71,7 +99,7 @@ impl Transport {
         }
         let request = Request::from_parts(head, body.to_bytes());
         let response = self.client.send(&url, request).await.map_err(failed)?;
-        *self.retry_after.lock() = retry_time(response.headers(), now());
+        *self.retry_after.lock() = RetryAfter::parse(&response, now());
         if !response.status().is_success() {
             let problem = acme_problem(&response);
             let problem = problem.ok_or_else(|| failed(RequestError::Status(response.status())))?;
@@ -98,27 +126,23 @@ fn acme_problem(response: &Response<Bytes>) -> Option<Problem> {
     problem.filter(|it| problem_type(it).is_some())
 }
 
-/// Returns the time that `Retry-After` names. Both times are Unix seconds.
-fn retry_time(headers: &HeaderMap, now: i64) -> Option<i64> {
-    let delay = xds_api::retry_after::delay(headers, Timestamp::from_second(now).ok()?)?;
-    Some(now.saturating_add_unsigned(delay.as_secs()))
-}
-
 #[cfg(test)]
 mod tests {
-    use http::HeaderValue;
+    #![allow(clippy::unwrap_used)]
     use http::header::RETRY_AFTER;
 
     use super::*;
 
     #[test]
-    fn retry_after_is_a_delay_or_a_date() {
-        let time = |text| {
-            let headers = HeaderMap::from_iter([(RETRY_AFTER, HeaderValue::from_static(text))]);
-            retry_time(&headers, 1_000)
+    fn retry_after_is_a_limit_only_in_an_error() {
+        let parse = |status: u16, text: &str| {
+            let response = Response::builder().status(status).header(RETRY_AFTER, text);
+            RetryAfter::parse(&response.body(Bytes::new()).unwrap(), 1_000)
         };
-        assert_eq!(time("120"), Some(1_120));
-        assert_eq!(time("Sun, 06 Nov 1994 08:49:37 GMT"), Some(784_111_777));
-        assert_eq!(time("soon"), None);
+        assert_eq!(parse(200, "120"), Some(RetryAfter::Poll(1_120)));
+        assert_eq!(parse(429, "120"), Some(RetryAfter::Limit(1_120)));
+        let date = "Sun, 06 Nov 1994 08:49:37 GMT";
+        assert_eq!(parse(503, date), Some(RetryAfter::Limit(784_111_777)));
+        assert_eq!(parse(429, "soon"), None);
     }
 }

@@ -31,6 +31,10 @@ pub enum AcmeFault {
     StalledValidation,
     /// Finalized orders stay `processing`, with this `Retry-After` in seconds.
     Processing(u32),
+    /// Failed validations stay `pending`, with a `Retry-After` of a day, as at ZeroSSL.
+    EndlessValidation,
+    /// Failed validations have the error `{}`, as at ZeroSSL.
+    EmptyErrors,
     /// Orders and certificates get 404, as from a replica that lags.
     Lagging,
     /// The server has renewal information, and wants every certificate renewed at once.
@@ -187,6 +191,18 @@ impl AcmeFront {
                 json["renewalInfo"] = json!(self.directory.replace("/dir", "/renewal-info"));
             } else if json["finalize"].is_string() {
                 json["replaces"] = json!(self.replaced());
+            }
+            *response.body_mut() = json.to_string();
+        }
+        if json["status"] == "invalid" {
+            if fault == AcmeFault::EndlessValidation {
+                json["status"] = json!("pending");
+                response.headers_mut().insert("retry-after", 86_400.into());
+            } else if fault == AcmeFault::EmptyErrors {
+                let challenges = json.get_mut("challenges").and_then(Value::as_array_mut);
+                for challenge in challenges.into_iter().flatten() {
+                    challenge["error"] = json!({});
+                }
             }
             *response.body_mut() = json.to_string();
         }

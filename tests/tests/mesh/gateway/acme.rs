@@ -252,6 +252,19 @@ async fn each_failure_has_its_reason_and_blocks_no_other_hostname() -> anyhow::R
     site.await_reason("c.test", ["OrderFailed", "still `processing`"])
         .await?;
 
+    // An edit replaces an order whose validation does not finish, whatever the polling hint says.
+    front.set_fault(AcmeFault::EndlessValidation);
+    site.serve(&["stuck.test"]).await?;
+    site.await_reason("stuck.test", ["OrderFailed", "still `pending`"])
+        .await?;
+    let orders = front.totals()[1];
+    front.set_fault(AcmeFault::EmptyErrors);
+    site.serve(&["stuck.test", HOST]).await?;
+    let reason = "without a reason; check that the hostname resolves";
+    site.await_reason("stuck.test", ["OrderFailed", reason])
+        .await?;
+    assert_eq!(front.totals()[1], orders + 1);
+
     front.set_fault(AcmeFault::RateLimited);
     site.serve(&["d.test"]).await?;
     let message = site
