@@ -128,13 +128,19 @@ fn webhooks(
 }
 
 /// Builds the CEL that matches the objects in some namespaces, and those that attach to them.
+///
+/// The API server evaluates it for every update of a pod, even if another condition is false. It
+/// compiles `in` with a literal list to a lookup in a set, so the cost does not grow with the list.
 fn condition(namespaces: &BTreeSet<String>) -> String {
+    let own = "request.?namespace.orValue('')";
     if namespaces.len() > MAX_NAMESPACES {
-        return "request.?namespace.orValue('') != ''".to_owned();
+        return format!("{own} != ''");
     }
-    let parents = "[object, oldObject].exists(it, it != null && (it.?spec.?parentRef.?namespace.orValue('') == name || it.?spec.?parentRefs.orValue([]).exists(parent, parent.?namespace.orValue('') == name)))";
+    let parent = "it.?spec.?parentRef.?namespace.orValue('')";
+    let parents = "it.?spec.?parentRefs.orValue([]).map(parent, parent.?namespace.orValue(''))";
     format!(
-        "{}.exists(name, request.?namespace.orValue('') == name || {parents})",
+        "[object, oldObject].exists(it, it != null \
+         && ([dyn({own}), {parent}] + {parents}).exists(name, name in {}))",
         json!(namespaces)
     )
 }
@@ -169,5 +175,14 @@ mod tests {
         let log = TestLog::new();
         let found = namespaces(&log.state.mesh().with_write(&write));
         assert_eq!(Vec::from_iter(found), ["edge", "routed", "selected"]);
+    }
+
+    #[test]
+    fn the_condition_looks_namespaces_up_and_fits_the_parser() {
+        let longest = (0..MAX_NAMESPACES).map(|number| format!("{number:063}"));
+        let longest: BTreeSet<String> = longest.collect();
+        let expression = condition(&longest);
+        assert!(expression.contains(&format!("name in {}", json!(longest))));
+        assert!(expression.len() <= 100_000, "{}", expression.len());
     }
 }
