@@ -31,6 +31,7 @@ use kube::Client;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
+use super::client::watch::WatchedKind;
 use super::excluded::ExcludedNamespaces;
 use super::gateways::GatewaySupport;
 use super::gateways::deployed::DeployedGateways;
@@ -43,6 +44,7 @@ use controller_core::consensus::handover::OpenHandovers;
 use controller_core::util::supervise::Stage;
 use controller_model::{ApplyResult, Command, Observe, Proposal, State};
 
+use etcd_restore::StorageVersions;
 pub use metrics::K8sSyncMetrics;
 use pending::PendingChanges;
 use pod_order::PodOrder;
@@ -152,9 +154,10 @@ impl K8sSyncer {
             return;
         };
         let checkpoint = states.borrow().pod_checkpoint();
-        let mut version = etcd_restore::newest_version(&committed_state(&states));
+        let mut versions = StorageVersions::committed(&committed_state(&states));
         // A watch from a version that the restored storage has not reached would stay silent.
-        version = version.max(checkpoint.map_or(0, |it| it.resume_from.max(it.newest)));
+        let watched = checkpoint.map_or(0, |it| it.resume_from.max(it.newest));
+        versions.raise(WatchedKind::Pods, watched);
         let mut pending = PendingChanges::default();
         let mut pod_order = checkpoint.map(PodOrder::resume).unwrap_or_default();
         loop {
@@ -179,7 +182,7 @@ impl K8sSyncer {
                 deployed: deployed.subscribe(),
             };
             let commit = |batch| Box::pin(self.propose(Observe { term, ..batch }));
-            let restored = etcd_restore::wait_for_restore(&self.client, version);
+            let restored = etcd_restore::wait_for_restore(&self.client, versions);
             let restored = tokio::select! {
                 restored = session.run(&mut states, restored) => restored,
                 () = status_writer.run() => None,
@@ -189,8 +192,8 @@ impl K8sSyncer {
                 () = finalize::run(&*self.log, entries) => None,
             };
             let Some(restored) = restored else { return };
-            version = restored;
-            let newest = etcd_restore::newest_version(&committed_state(&states));
+            versions = restored;
+            let newest = StorageVersions::committed(&committed_state(&states));
             pending = PendingChanges::after_restore(newest);
             pod_order = PodOrder::default();
         }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 
+use super::etcd_restore::StorageVersions;
 use super::parking::ParkedScope;
 use crate::client::watch::WatchedKind;
 use crate::translate::endpoint_slices::is_from_slice;
@@ -139,8 +140,8 @@ pub(crate) struct PendingChanges {
     unconfirmed: BTreeMap<WatchedKind, BTreeSet<ItemKey>>,
     /// `None` until the nodes have been listed.
     zones: Option<ZoneCapacity>,
-    /// Observed resource versions are raised to at least this value.
-    min_version: u64,
+    /// Observed resource versions are raised to at least these values.
+    min_versions: StorageVersions,
     /// The [`POLICIES`] and [`POLICY_TARGETS`] that await a list: the first, or one after an
     /// interruption.
     unlisted: BTreeSet<WatchedKind>,
@@ -150,9 +151,9 @@ pub(crate) struct PendingChanges {
 impl PendingChanges {
     /// Creates the set for use after an etcd restore: observed objects take effect although
     /// versions up to `newest` are already committed.
-    pub(crate) fn after_restore(newest: u64) -> Self {
+    pub(crate) fn after_restore(newest: StorageVersions) -> Self {
         Self {
-            min_version: newest,
+            min_versions: newest,
             ..Self::default()
         }
     }
@@ -185,7 +186,7 @@ impl PendingChanges {
 
     /// Records a new or changed object.
     pub(crate) fn upsert(&mut self, mut seen: ObservedItem) {
-        seen.raise_version(self.min_version);
+        seen.raise_version(self.min_versions.get(seen.kind()));
         self.pending.insert(seen.key(), Some(seen));
     }
 

@@ -18,6 +18,7 @@ use tracing::{error, info, warn};
 
 use super::certificates::CertificateSync;
 use super::checkpoint::CheckpointSchedule;
+use super::etcd_restore::StorageVersions;
 use super::gateway_sources::{disabled, touched};
 use super::pending::{ListOutcome, ObservedItem, PendingChanges};
 use super::pod_order::PodOrder;
@@ -108,8 +109,8 @@ impl<'a> SyncSession<'a> {
     pub(super) async fn run(
         &mut self,
         states: &mut watch::Receiver<Arc<State>>,
-        restored: impl Future<Output = u64>,
-    ) -> Option<u64> {
+        restored: impl Future<Output = StorageVersions>,
+    ) -> Option<StorageVersions> {
         let mut watches = WatchSet::default();
         let kinds = [
             WatchedKind::Nodes,
@@ -167,8 +168,8 @@ impl<'a> SyncSession<'a> {
         &mut self,
         mut watches: WatchSet,
         states: &mut watch::Receiver<Arc<State>>,
-        restored: impl Future<Output = u64>,
-    ) -> Option<u64> {
+        restored: impl Future<Output = StorageVersions>,
+    ) -> Option<StorageVersions> {
         let mut restored = std::pin::pin!(restored);
         let mut may_have_backlog = false;
         loop {
@@ -183,7 +184,7 @@ impl<'a> SyncSession<'a> {
             tokio::select! {
                 // New events precede a backlog, and a steady flow of them must starve nothing else.
                 biased;
-                version = &mut restored => return Some(version),
+                versions = &mut restored => return Some(versions),
                 () = sleep_until_some(self.retry_at) => self.retry_at = None,
                 Some(prepared) = self.parked.next() => {
                     self.pending.parked.release(&prepared.namespaces);

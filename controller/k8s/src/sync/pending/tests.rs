@@ -210,7 +210,7 @@ fn older_versions_take_effect_after_an_etcd_restore() {
     let mut pending = PendingChanges::default();
     pending.upsert(at("10.0.0.8", 900));
     commit_all(&mut pending, &mut log);
-    let mut pending = PendingChanges::after_restore(900);
+    let mut pending = PendingChanges::after_restore(StorageVersions::committed(&log.state));
     for (moved, version) in [("10.0.0.9", 500), ("10.0.0.10", 501)] {
         pending.upsert(at(moved, version));
         let observe = pending.next_batch(1, &log.state);

@@ -444,7 +444,7 @@ async fn a_switch_that_waits_for_its_server_delays_only_what_must_follow_it() {
         log.state()
             .wait_for(|state| selects(state, "last"))
             .await
-            .map(|_| 0)
+            .map(|_| StorageVersions::default())
             .unwrap()
     };
     let mut states = log.state();

@@ -176,7 +176,7 @@ async fn a_watched_deletion_precedes_the_rest_of_a_large_repair() {
         let deletion = watched_pod(&last.name, 21, None);
         connection.send(vec![deletion]).await.unwrap();
         let deleted = states.wait_for(|state| state.mesh().instance(&last).is_none());
-        deleted.await.map(|_| 0).unwrap()
+        deleted.await.map(|_| StorageVersions::default()).unwrap()
     };
     let mut states = log.state();
     let running = session.process_events(watches, &mut states, deleting);
