@@ -1,6 +1,6 @@
 //! Limits on pending TLS handshakes, per port and per source address.
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::net::{IpAddr, Ipv6Addr};
@@ -24,11 +24,32 @@ const MAX_PENDING_PER_IP: usize = 1024;
 pub(super) struct HandshakeLimiter {
     port: &'static str,
     permits: Arc<Semaphore>,
-    /// Keyed by [`limit_key`].
-    addresses: Arc<Mutex<HashMap<IpAddr, PendingCount>>>,
+    /// The limit per IPv6 /64.
+    max_per_subnet: usize,
+    sources: Arc<Mutex<HashMap<Source, PendingCount>>>,
 }
 
-/// The pending handshakes from one address.
+/// The clients that share a limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Source {
+    Address(IpAddr),
+    /// An IPv6 /64, all of which one client may control.
+    Subnet(Ipv6Addr),
+}
+
+impl Source {
+    /// Returns the sources that a connection from `address` counts against.
+    fn all_of(address: IpAddr) -> impl Iterator<Item = Self> {
+        let address = address.to_canonical();
+        let subnet = match address {
+            IpAddr::V4(_) => None,
+            IpAddr::V6(v6) => Some(Self::Subnet(Ipv6Addr::from_bits(v6.to_bits() >> 64 << 64))),
+        };
+        std::iter::once(Self::Address(address)).chain(subnet)
+    }
+}
+
+/// The pending handshakes from one source.
 #[derive(Debug, Default)]
 struct PendingCount {
     count: usize,
@@ -46,19 +67,22 @@ pub(super) struct HandshakePermit {
 
 impl HandshakeLimiter {
     pub(super) fn new(port: &'static str) -> Self {
-        Self::with_capacity(port, MAX_PENDING)
+        Self::with_limits(port, MAX_PENDING, MAX_PENDING_PER_IP)
     }
 
-    /// Creates the limiter of the port that proxies connect to.
+    /// Creates the limiter of the port that proxies connect to. All pods of a zone may share one
+    /// /64, so a /64 may take all but the share of one other address.
     pub(super) fn for_proxies(port: &'static str) -> Self {
-        Self::with_capacity(port, proxy_capacity(getrlimit(Resource::Nofile).current))
+        let capacity = proxy_capacity(getrlimit(Resource::Nofile).current);
+        Self::with_limits(port, capacity, capacity - MAX_PENDING_PER_IP)
     }
 
-    fn with_capacity(port: &'static str, capacity: usize) -> Self {
+    fn with_limits(port: &'static str, capacity: usize, max_per_subnet: usize) -> Self {
         Self {
             port,
             permits: Arc::new(Semaphore::new(capacity)),
-            addresses: Arc::default(),
+            max_per_subnet,
+            sources: Arc::default(),
         }
     }
 
@@ -69,32 +93,37 @@ impl HandshakeLimiter {
         reservation.expect("the semaphore is never closed")
     }
 
-    /// Assigns the reservation to `address`. Returns `None` if that address is at its limit.
+    /// Assigns the reservation to `address`. Returns `None` if that address or its /64 is at its
+    /// limit.
     pub(super) fn admit(
         &self,
         reservation: OwnedSemaphorePermit,
         address: IpAddr,
     ) -> Option<HandshakePermit> {
-        let key = limit_key(address);
-        let mut addresses = self.addresses();
-        let pending = addresses.entry(key).or_default();
-        if pending.count == MAX_PENDING_PER_IP {
-            if !pending.is_logged {
-                pending.is_logged = true;
-                warn!(port = self.port, %address, "{MAX_PENDING_PER_IP} connections from one address (or one IPv6 /64) have not completed the TLS handshake; closing further connections from it");
+        let mut sources = self.sources.lock();
+        for source in Source::all_of(address) {
+            let (limit, name) = match source {
+                Source::Address(_) => (MAX_PENDING_PER_IP, "address"),
+                Source::Subnet(_) => (self.max_per_subnet, "IPv6 /64"),
+            };
+            if let Some(pending) = sources.get_mut(&source)
+                && pending.count == limit
+            {
+                if !pending.is_logged {
+                    pending.is_logged = true;
+                    warn!(port = self.port, %address, "{limit} connections from one {name} have not completed the TLS handshake; closing further connections from it");
+                }
+                return None;
             }
-            return None;
         }
-        pending.count += 1;
+        for source in Source::all_of(address) {
+            sources.entry(source).or_default().count += 1;
+        }
         Some(HandshakePermit {
             limiter: self.clone(),
-            address: key,
+            address,
             _permit: reservation,
         })
-    }
-
-    fn addresses(&self) -> MutexGuard<'_, HashMap<IpAddr, PendingCount>> {
-        self.addresses.lock()
     }
 }
 
@@ -106,21 +135,15 @@ fn proxy_capacity(open_file_limit: Option<u64>) -> usize {
     })
 }
 
-/// Returns the key for an address. IPv6 is limited per /64, because a client controls its whole
-/// /64.
-fn limit_key(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V4(v4) => v4.into(),
-        IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() >> 64 << 64).into(),
-    }
-}
-
 impl Drop for HandshakePermit {
     fn drop(&mut self) {
-        if let Entry::Occupied(mut pending) = self.limiter.addresses().entry(self.address) {
-            pending.get_mut().count -= 1;
-            if pending.get().count == 0 {
-                pending.remove();
+        let mut sources = self.limiter.sources.lock();
+        for source in Source::all_of(self.address) {
+            if let Entry::Occupied(mut pending) = sources.entry(source) {
+                pending.get_mut().count -= 1;
+                if pending.get().count == 0 {
+                    pending.remove();
+                }
             }
         }
     }
@@ -151,7 +174,7 @@ mod tests {
 
         permits.clear();
         assert_eq!(MAX_PENDING, limiter.permits.available_permits());
-        assert!(limiter.addresses().is_empty());
+        assert!(limiter.sources.lock().is_empty());
     }
 
     #[test]
@@ -160,38 +183,49 @@ mod tests {
         assert_eq!(limits.map(proxy_capacity), [4_096, 10_000, 16_384, 16_384]);
     }
 
-    #[tokio::test]
-    async fn ipv6_prefix_counts_as_one_address() {
-        let limiter = HandshakeLimiter::new("test");
+    /// Connects from one address after another until the limiter closes a connection.
+    async fn fill(
+        limiter: &HandshakeLimiter,
+        address: impl Fn(u16) -> String,
+    ) -> Vec<HandshakePermit> {
         let mut permits = Vec::new();
-        for address in [
-            "2001:db8::1",
-            "2001:db8::ffff:0:0:2",
-            "2001:db8:0:1::1",
-            "10.0.0.1",
-            "::ffff:10.0.0.1",
-            "::ffff:10.0.0.2",
-        ] {
-            let address = address.parse().unwrap();
-            permits.push(limiter.admit(limiter.reserve().await, address).unwrap());
+        for number in 0.. {
+            let address = address(number).parse().unwrap();
+            let Some(permit) = limiter.admit(limiter.reserve().await, address) else {
+                break;
+            };
+            permits.push(permit);
         }
-        let mut counts: Vec<String> = limiter
-            .addresses()
-            .iter()
-            .map(|(address, pending)| format!("{address} {}", pending.count))
-            .collect();
-        counts.sort();
-        assert_eq!(
-            counts,
-            [
-                "10.0.0.1 2",
-                "10.0.0.2 1",
-                "2001:db8:0:1:: 1",
-                "2001:db8:: 2"
-            ]
-        );
+        permits
+    }
 
-        permits.clear();
-        assert!(limiter.addresses().is_empty());
+    #[tokio::test]
+    async fn a_subnet_of_pods_may_take_most_of_the_port_of_proxies() {
+        let pod = |number| format!("2001:db8::{number:x}:0:0:1");
+        let limiter = HandshakeLimiter::for_proxies("test");
+        let permits = fill(&limiter, pod).await;
+        assert_eq!(limiter.permits.available_permits(), MAX_PENDING_PER_IP);
+        let other_subnet = "2001:db8:0:1::1".parse().unwrap();
+        assert!(
+            limiter
+                .admit(limiter.reserve().await, other_subnet)
+                .is_some()
+        );
+        drop(permits);
+        assert!(limiter.sources.lock().is_empty());
+
+        assert_eq!(fill(&limiter, |_| pod(1)).await.len(), MAX_PENDING_PER_IP);
+        let other_port = HandshakeLimiter::new("test");
+        assert_eq!(fill(&other_port, pod).await.len(), MAX_PENDING_PER_IP);
+    }
+
+    #[tokio::test]
+    async fn a_mapped_address_counts_as_ipv4() {
+        let limiter = HandshakeLimiter::new("test");
+        let _permits = fill(&limiter, |_| "::ffff:10.0.0.1".to_owned()).await;
+        for (address, is_admitted) in [("10.0.0.1", false), ("::ffff:10.0.0.2", true)] {
+            let permit = limiter.admit(limiter.reserve().await, address.parse().unwrap());
+            assert_eq!(permit.is_some(), is_admitted, "{address}");
+        }
     }
 }
