@@ -239,6 +239,7 @@ impl Injector {
     fn warnings(&self, settings: &SidecarSettings, pod: &Value, namespace: &Value) -> Vec<String> {
         let mut warnings = self.other_mesh_warnings(&pod["metadata"], namespace);
         warnings.extend(settings.users.range_warning(namespace));
+        warnings.extend(probes::warnings(&pod["spec"]));
         let level = namespace["labels"][POD_SECURITY_LABEL].as_str();
         if let (Some(level @ ("baseline" | "restricted")), false) = (level, settings.use_cni) {
             warnings.push(format!(

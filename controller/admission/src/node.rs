@@ -85,7 +85,8 @@ impl Injector {
         if !problems.is_empty() {
             return Some(InjectOutcome::Rejected(problems));
         }
-        let warnings = self.other_mesh_warnings(&pod["metadata"], context.namespace);
+        let mut warnings = self.other_mesh_warnings(&pod["metadata"], context.namespace);
+        warnings.extend(probes::warnings(&pod["spec"]));
         let mut edit = PatchBuilder::new(pod.clone());
         add_gate(&mut edit, &mut settings, context);
         self.protect_hooks(&mut edit);

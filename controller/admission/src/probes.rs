@@ -3,17 +3,18 @@
 //!
 //! `postStart` and `preStop` HTTP hooks are rewritten too, and get a secret. `exec` handlers, and
 //! handlers that target another host, are unchanged. A pod can also keep its HTTP readiness probes,
-//! which then reach the sidecar as ordinary plaintext requests.
+//! which then reach the sidecar as ordinary plaintext requests. So do handlers with a field that
+//! the proxy does not support, because it would perform them differently than the kubelet.
 
 use std::collections::BTreeMap;
 
 use http::uri::PathAndQuery;
 use http::{HeaderName, HeaderValue};
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use xds_api::hooks;
 
-use super::annotations::{INJECTED_CONTAINERS, METRICS_PORT};
+use super::annotations::{INJECTED_CONTAINERS, METRICS_PORT, SETTING_PREFIX};
 use super::patch::PatchBuilder;
 use super::settings::SidecarSettings;
 use super::skip::items;
@@ -153,6 +154,35 @@ pub(super) fn has_unproxied(spec: &Value, settings: &SidecarSettings) -> bool {
     !find_rewritable(spec, settings).is_empty()
 }
 
+/// Returns a warning for each handler that the proxy does not perform because of one of its fields.
+pub(super) fn warnings(spec: &Value) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for container in ["initContainers", "containers"]
+        .iter()
+        .flat_map(|list| items(&spec[list]))
+    {
+        let name = container["name"].as_str().unwrap_or_default();
+        for (field, _, handler_types) in PROBE_KINDS {
+            let probe = container.pointer(&format!("/{field}"));
+            let Some(handler) =
+                probe.and_then(|it| LocalHandler::find(container, it, handler_types))
+            else {
+                continue;
+            };
+            if let Some(unsupported) = handler.unsupported_field() {
+                let field = field.replace('/', ".");
+                warnings.push(format!(
+                    "container {name}: Maille does not support `{field}.{}.{unsupported}`, so \
+                     strict mTLS and policies apply to this request of the kubelet; if they deny \
+                     it, use `exec`, or a port in {SETTING_PREFIX}skip-inbound-ports",
+                    handler.handler_type
+                ));
+            }
+        }
+    }
+    warnings
+}
+
 /// Omits the probes that the pod keeps. It can keep only HTTP readiness probes: a TCP probe would
 /// test only the sidecar's listener, and a denied liveness probe would restart the application.
 fn find_rewritable(spec: &Value, settings: &SidecarSettings) -> Vec<ProbeLocation> {
@@ -208,28 +238,72 @@ fn find(spec: &Value) -> Vec<ProbeLocation> {
     locations
 }
 
+/// The network handler of a probe or a hook that targets the pod's application.
+struct LocalHandler<'a> {
+    handler_type: &'static str,
+    handler: &'a Value,
+    port: u16,
+}
+
+impl<'a> LocalHandler<'a> {
+    fn find(container: &Value, probe: &'a Value, handler_types: &[&str]) -> Option<Self> {
+        let mut present = NETWORK_HANDLERS
+            .into_iter()
+            .filter(|handler_type| probe[handler_type].is_object());
+        let (handler_type, None) = (present.next()?, present.next()) else {
+            return None;
+        };
+        if !handler_types.contains(&handler_type) {
+            return None;
+        }
+        let handler = &probe[handler_type];
+        let host = handler["host"].as_str().unwrap_or_default();
+        let port = resolve_port(container, &handler["port"])?;
+        // A probe on the proxy's port has already been rewritten.
+        (host.is_empty() && port != METRICS_PORT).then_some(Self {
+            handler_type,
+            handler,
+            port,
+        })
+    }
+
+    /// Returns the first field whose effect the proxy would not reproduce. That includes every
+    /// field that a later Kubernetes adds.
+    fn unsupported_field(&self) -> Option<&'a str> {
+        let is_plain_header = |header: &Value| {
+            let mut names = header.as_object().into_iter().flat_map(Map::keys);
+            names.all(|name| name == "name" || name == "value")
+        };
+        let is_supported = |name: &str, value: &Value| match (self.handler_type, name) {
+            (_, "host" | "port") | ("httpGet", "path") | ("grpc", "service") => true,
+            ("httpGet", "scheme") => matches!(value.as_str(), Some("" | "HTTP" | "HTTPS")),
+            ("httpGet", "httpHeaders") => items(value).iter().all(is_plain_header),
+            ("httpGet", "protocol") => value == "HTTP1",
+            ("grpc", "mode") => value == "Plaintext",
+            _ => false,
+        };
+        let mut fields = self.handler.as_object()?.iter();
+        let (name, _) =
+            fields.find(|(name, value)| !value.is_null() && !is_supported(name, value))?;
+        Some(name)
+    }
+}
+
 /// Parses a probe's network handler. Returns `None` if the proxy cannot perform it.
 fn parse_action(
     container: &Value,
     probe: &Value,
     handler_types: &[&'static str],
 ) -> Option<(&'static str, BTreeMap<&'static str, Value>)> {
-    let mut present = NETWORK_HANDLERS
-        .into_iter()
-        .filter(|handler_type| probe[handler_type].is_object());
-    let (handler_type, None) = (present.next()?, present.next()) else {
-        return None;
-    };
-    if !handler_types.contains(&handler_type) {
+    let found = LocalHandler::find(container, probe, handler_types)?;
+    if found.unsupported_field().is_some() {
         return None;
     }
-    let handler = &probe[handler_type];
-    let host = handler["host"].as_str().unwrap_or_default();
-    let port = resolve_port(container, &handler["port"])?;
-    // A probe on the proxy's port has already been rewritten.
-    if !host.is_empty() || port == METRICS_PORT {
-        return None;
-    }
+    let LocalHandler {
+        handler_type,
+        handler,
+        port,
+    } = found;
     let action = match handler_type {
         "httpGet" => ("http", http_action(handler, port)?),
         "tcpSocket" => ("tcp", json!({"port": port})),

@@ -8,6 +8,7 @@ mod openshift;
 mod reinvocation;
 mod resources;
 mod arbitrary;
+mod unknown_fields;
 mod updates;
 
 use super::inject::{InjectOutcome, InjectionContext};
