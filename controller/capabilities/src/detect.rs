@@ -14,6 +14,9 @@ use controller_model::kinds::{
 use controller_model::policies::egress::is_namespaced_external;
 use controller_model::{AnyObject, Kind, Name};
 
+/// gRPC makes at most five attempts (gRFC A6).
+const MAX_GRPC_RETRIES: u32 = 4;
+
 /// Finds a route filter, on a rule or on a backend.
 pub(super) fn filter(object: &AnyObject, feature: Feature) -> Option<String> {
     let rules = match object {
@@ -117,6 +120,19 @@ pub(super) fn route_retry(object: &AnyObject) -> Option<String> {
     let mut rules = route.spec.rules.iter();
     let index = rules.position(|rule| rule.retry.is_some())?;
     Some(format!("spec.rules[{index}].retry"))
+}
+
+pub(super) fn many_retries(object: &AnyObject) -> Option<String> {
+    let AnyObject::HttpRoute(route) = object else {
+        return policy(object, "retries.attempts", |spec| {
+            let retries = spec.retries.as_ref();
+            retries.is_some_and(|retries| retries.attempts > MAX_GRPC_RETRIES)
+        });
+    };
+    let rules = route.spec.rules.iter();
+    let mut attempts = rules.map(|rule| rule.retry.as_ref()?.attempts);
+    let index = attempts.position(|attempts| attempts > Some(MAX_GRPC_RETRIES))?;
+    Some(format!("spec.rules[{index}].retry.attempts"))
 }
 
 pub(super) fn session_persistence(object: &AnyObject) -> Option<String> {

@@ -338,6 +338,12 @@ features! {
         envoy: Full,
         grpc: Full,
     }
+    ManyRetries {
+        label: "more than four retries (`retries.attempts`, a rule's `retry.attempts`)",
+        envoy: Full,
+        grpc: Partial("calls are retried at most four times"),
+        detect: detect::many_retries,
+    }
     RetryBudgets {
         label: "`TrafficPolicy.retries.budget`",
         envoy: Full,

@@ -116,6 +116,9 @@ fn grpc_differences_are_reported_only_if_the_mesh_has_grpc_apps() {
     check(&log, &retries("unavailable"), &[]);
     check(&log, &retries("gateway-error"), &["spec.retries.on"]);
     check(&log, &retries("503"), &["spec.retries.on"]);
+    let attempts = |count: u32| format!("retries: {{attempts: {count}, on: [unavailable]}}");
+    check(&log, &attempts(4), &[]);
+    check(&log, &attempts(5), &["spec.retries.attempts"]);
     check(
         &log,
         "retries: {attempts: 1, on: [unavailable], perTryTimeout: 1s}",

@@ -266,6 +266,10 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
         Feature::ConnectionLimits => limited("limits: {maxConnections: 3}"),
         Feature::Ejection => limited("ejection: {consecutiveErrors: 3}"),
         Feature::Retries => retries(["on: [internal]", "on: [unavailable]"]),
+        Feature::ManyRetries => policies([
+            "retries: {attempts: 4, on: [unavailable]}",
+            "retries: {attempts: 5, on: [unavailable]}",
+        ]),
         Feature::RetryBudgets => {
             retries(["on: [internal]", "on: [internal], budget: {percent: 5}"])
         }
