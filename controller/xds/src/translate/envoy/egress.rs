@@ -94,7 +94,7 @@ pub(super) fn listener(
         }
     }
     // This listener also gets the connections to its port of any Service outside the scope.
-    if let Some(mut refused) = shared::out_of_scope(mesh, workload) {
+    if let Some(mut refused) = shared::out_of_scope(mesh, workload, &networks) {
         // Envoy rejects a listener with two chains for one network.
         refused.retain(|it| it.addr().is_ipv4() == listen.is_ipv4() && !networks.contains(it));
         if !refused.is_empty() {

@@ -1,6 +1,7 @@
 //! Envoy's outbound listeners: for redirected connections, by original destination, and for
 //! explicit upstreams.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -41,7 +42,8 @@ pub(super) fn redirect_listener(
         }),
         ..chain("itself", chain::tcp_proxy(BLACKHOLE, BLACKHOLE))
     };
-    let refused = shared::out_of_scope(mesh, workload).unwrap_or_else(|| shared::vip_ranges(mesh));
+    let refused = shared::out_of_scope(mesh, workload, &BTreeSet::new());
+    let refused = refused.unwrap_or_else(|| shared::vip_ranges(mesh));
     listener.filter_chains = vec![itself, shared::refusing_chain(&refused)];
     let unlisted = egress::default_cluster(mesh, &workload.namespace);
     listener.default_filter_chain = Some(chain(unlisted, chain::tcp_proxy(unlisted, unlisted)));

@@ -1,6 +1,8 @@
 //! The resources that an Envoy gets for the Services that it may call: all, or those of its
 //! workload's scope. The backends and mirrors of their routes follow from the listeners' links.
 
+mod service_ranges;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
@@ -19,6 +21,8 @@ use controller_model::{Mesh, Name};
 /// Listeners for node ports in one Envoy. Each pair of node address and port needs its own, at
 /// about 100 KiB. Connections to further node ports are passed through.
 const MAX_NODE_PORT_LISTENERS: usize = 128;
+/// The feature level from which an Envoy with a scope refuses ranges instead of single cluster IPs.
+const SERVICE_RANGES_LEVEL: u32 = 6;
 
 /// Returns the wildcard resources that all Envoys without a scope share.
 pub(crate) fn wildcard_resources(mesh: &Mesh) -> BTreeSet<ResourceRef> {
@@ -93,11 +97,21 @@ pub(super) fn vip_ranges(mesh: &Mesh) -> Vec<IpNet> {
 /// Returns the addresses that an Envoy with a scope refuses, unless it has a listener for them.
 /// They would otherwise follow the egress mode, and reach their Service in plaintext.
 ///
-/// Maille does not know the range from which Kubernetes assigns cluster IPs, so each is listed.
-pub(super) fn out_of_scope(mesh: &Mesh, workload: &Name) -> Option<Vec<IpNet>> {
+/// `external` has the networks of the listener's other filter chains.
+pub(super) fn out_of_scope(
+    mesh: &Mesh,
+    workload: &Name,
+    external: &BTreeSet<IpNet>,
+) -> Option<Vec<IpNet>> {
     mesh.scope_of(workload)?;
     let mut networks = vip_ranges(mesh);
-    networks.extend(mesh.cluster_ips().map(IpNet::from));
+    if mesh.level() >= SERVICE_RANGES_LEVEL {
+        let cluster_ips = Vec::from_iter(mesh.cluster_ips());
+        let others = Vec::from_iter(networks.iter().chain(external).copied());
+        networks.extend(service_ranges::infer(&cluster_ips, &others));
+    } else {
+        networks.extend(mesh.cluster_ips().map(IpNet::from));
+    }
     Some(networks)
 }
 

@@ -7,6 +7,7 @@ mod allowed_peers;
 mod conditions;
 mod paths;
 mod pods;
+mod scope;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
