@@ -242,10 +242,11 @@ fn default_kubeconfig() -> Result<Kubeconfig, KubeconfigError> {
     kubeconfig::read_kubeconfigs(&std::env::var_os("KUBECONFIG").unwrap_or_default())
 }
 
-/// Returns whether a dry run was rejected because of the object, not the user or the path.
+/// Returns whether a dry run was rejected because of the object, not the user, the path or the
+/// server's health.
 fn is_admission_error(status: &Status) -> bool {
     match status.code {
-        401 | 404 => false,
+        401 | 404 | 429 | 503 | 504 => false,
         403 => !status.message.contains(RBAC_DENIAL),
         _ => true,
     }
@@ -431,6 +432,7 @@ mod tests {
         check(403, admission_denial, true);
         check(400, "admission webhook \"a\" denied the request", true);
         check(401, "Unauthorized", false);
+        check(503, "etcd cluster is unavailable", false);
         check(404, "namespaces \"default\" not found", false);
     }
 

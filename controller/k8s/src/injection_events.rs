@@ -12,6 +12,7 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tracing::debug;
 
+use super::client::event_note::event_note;
 use controller_core::util::supervise::Stage;
 
 /// Events that wait for the API server. A larger burst adds no information.
@@ -113,7 +114,7 @@ async fn publish_loop(
         let event = Event {
             type_,
             reason: reason.to_owned(),
-            note: Some(pending.text),
+            note: Some(event_note(&pending.text)),
             action: "Inject".to_owned(),
             secondary: None,
         };
@@ -159,6 +160,9 @@ mod tests {
         let client = stub::client(
             move |_, event| match count.fetch_add(1, Ordering::Relaxed) {
                 0 => (StatusCode::INTERNAL_SERVER_ERROR, json!({})),
+                _ if event["note"].as_str().unwrap().len() > 1_024 => {
+                    (StatusCode::UNPROCESSABLE_ENTITY, json!({}))
+                }
                 _ => (StatusCode::CREATED, event),
             },
         );
@@ -170,11 +174,10 @@ mod tests {
                 uid: Some("u".to_owned()),
                 ..ObjectReference::default()
             };
-            let (outcome, text) = (InjectionEventKind::Injected, "sidecar injected".to_owned());
             let sent = queue.try_send(InjectionEvent {
                 owner,
-                outcome,
-                text,
+                outcome: InjectionEventKind::Injected,
+                text: "a warning; ".repeat(200),
             });
             assert!(sent.is_ok());
         }

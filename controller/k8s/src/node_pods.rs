@@ -15,6 +15,7 @@ use tracing::debug;
 use xds_api::enrolment::DAEMON_NAME;
 
 use super::client::cache::{CachedObjects, reflect};
+use super::client::event_note::event_note;
 use controller_core::identity::ServiceAccount;
 use controller_core::util::telemetry::error_chain;
 
@@ -104,7 +105,7 @@ impl NodeApi {
         let event = Event {
             type_: EventType::Warning,
             reason: reason.to_owned(),
-            note: Some(note),
+            note: Some(event_note(&note)),
             action: "Enrol".to_owned(),
             secondary: None,
         };

@@ -6,13 +6,12 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Client;
 use kube::runtime::events::{Event, EventType, Recorder};
 
+use super::client::event_note::event_note;
 use super::client::timeout::with_request_timeout;
 use controller_model::{ObjectKey, State};
 
 /// `maille check` lists the events of this reporter.
 const REPORTER: &str = "maille.dev/policies";
-/// The API server's limit.
-const MAX_NOTE_BYTES: usize = 1024;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The reason of an event.
@@ -62,7 +61,7 @@ pub async fn publish_policy_event(
             EventType::Warning
         },
         reason: event.reason().to_owned(),
-        note: Some(text[..text.floor_char_boundary(MAX_NOTE_BYTES)].to_owned()),
+        note: Some(event_note(text)),
         action: "Sync".to_owned(),
         secondary: None,
     };

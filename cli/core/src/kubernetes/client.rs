@@ -2,19 +2,30 @@
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::BoxFuture;
 use http::{Request, Response, StatusCode};
-use kube::client::{AuthError, Body};
+use kube::client::retry::RetryPolicy;
+use kube::client::{AuthError, Body, ClientBuilder};
 use kube::config::ExecConfig;
 use kube::{Client, Config};
 use tokio::sync::Mutex;
+use tower::buffer::BufferLayer;
+use tower::retry::RetryLayer;
 
 use super::exec_plugin::{self, Credential};
 use super::x509_v1;
 use crate::failure::{Exit, Failure, Outcome};
+
+const MAX_RETRIES: u32 = 3;
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// The usual `Retry-After` of an API server that limits the rate of requests.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// kube's own limit. Retries need a service that can be cloned, which a queue provides.
+const MAX_QUEUED_REQUESTS: usize = 1024;
 
 /// Builds a client, and runs the kubeconfig's exec plugin if it has one.
 pub(super) async fn build(mut config: Config) -> Outcome<Client> {
@@ -38,7 +49,7 @@ pub(super) async fn build(mut config: Config) -> Outcome<Client> {
 
 fn from_config(config: Config) -> Outcome<Client> {
     x509_v1::allow_if_used(&config.auth_info);
-    Client::try_from(config).map_err(|error| match error {
+    with_brief_retries(config).map_err(|error| match error {
         // The command of an `auth-provider`. kube's message quotes its arguments and output.
         kube::Error::Auth(AuthError::AuthExecRun { out, .. }) => {
             let status = out.status;
@@ -47,6 +58,18 @@ fn from_config(config: Config) -> Outcome<Client> {
         }
         error => Failure::new(Exit::Refused, "cannot use the kubeconfig").caused_by(error),
     })
+}
+
+/// Builds a client that repeats a request after 429, 503 or 504 for at most three seconds. kube's
+/// own retries take minutes, so a timeout would end them, and hide the server's reason.
+fn with_brief_retries(mut config: Config) -> Result<Client, kube::Error> {
+    config.default_retry = false;
+    let policy = RetryPolicy::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY, MAX_RETRIES, false);
+    let policy = policy.expect("the minimum delay is below the maximum");
+    let client = ClientBuilder::try_from(config)?
+        .with_layer(&BufferLayer::new(MAX_QUEUED_REQUESTS))
+        .with_layer(&RetryLayer::new(policy));
+    Ok(client.build())
 }
 
 /// A client with one credential from the plugin.

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::warn;
 
+use crate::client::event_note::event_note;
 use crate::client::timeout::with_request_timeout;
 use crate::gateways::deployed::DeployedGateways;
 use controller_core::util::telemetry::error_chain;
@@ -26,8 +27,6 @@ const DEBOUNCE: Duration = Duration::from_millis(500);
 const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which a warning is repeated, because Kubernetes deletes events after an hour.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30 * 60);
-/// The API server's limit on the text of an event.
-const MAX_NOTE_BYTES: usize = 1_024;
 /// Limit on concurrent writes.
 const MAX_CONCURRENT: usize = 8;
 
@@ -165,14 +164,11 @@ async fn record(client: Client, report: &IngressReport) -> kube::Result<()> {
         ),
         Verdict::Refused => (EventType::Warning, "Refused", "Not served"),
     };
-    let mut note = format!("{summary}. {}", report.message)
-        .trim_end()
-        .to_owned();
-    note.truncate(note.floor_char_boundary(MAX_NOTE_BYTES));
+    let text = format!("{summary}. {}", report.message);
     let event = Event {
         type_,
         reason: reason.to_owned(),
-        note: Some(note),
+        note: Some(event_note(text.trim_end())),
         action: "Translate".to_owned(),
         secondary: None,
     };

@@ -87,6 +87,7 @@ async fn serve(
         .find_map(|line| line.strip_prefix("authorization: "));
     let (status, body) = match objects.get(target.split('?').next().unwrap()) {
         Some(object) if object["code"] == 403 => ("403 Forbidden", object.clone()),
+        Some(object) if object["code"] == 503 => ("503 Service Unavailable", object.clone()),
         Some(object) => ("200 OK", object.clone()),
         None => ("404 Not Found", json!({"status": "Failure", "code": 404})),
     };

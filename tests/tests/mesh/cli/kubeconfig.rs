@@ -55,6 +55,8 @@ async fn run(line: &str, mut user: Value) -> Run {
     let selector = json!({"matchLabels": {"app": "api"}, "matchExpressions": [expression]});
     let objects = json!({
         "/apis/apps/v1/namespaces/shop/deployments/api": {"spec": {"selector": selector}},
+        "/apis/apps/v1/namespaces/shop/deployments/busy":
+            {"kind": "Status", "status": "Failure", "code": 503, "message": "etcd is unavailable"},
         "/api/v1/namespaces/shop/services/api": {"spec": {"selector": {"app": "api"}}},
         "/api/v1/namespaces/shop/pods": {"items": [
             pod("unmeshed", json!({}), "True"),
@@ -151,6 +153,16 @@ async fn an_exec_plugin_runs_again_only_when_its_token_has_expired() {
     assert_eq!(valid, (1, "Bearer t1, Bearer t1, Bearer t1".to_owned()));
     let expired = tokens("2000-01-01T00:00:00Z").await;
     assert_eq!(expired, (4, "Bearer t2, Bearer t3, Bearer t4".to_owned()));
+}
+
+#[tokio::test]
+async fn a_busy_api_server_is_retried_briefly_and_its_reason_is_reported() {
+    let run = run("proxy --pod deploy/busy status", json!({})).await;
+    assert!(
+        run.finished.stderr.contains("etcd is unavailable"),
+        "{run:#?}"
+    );
+    assert_eq!(run.requests.len(), 4, "{run:#?}");
 }
 
 #[tokio::test]
