@@ -1,5 +1,7 @@
 //! The request and the response of an export, in OTLP/gRPC and in OTLP/HTTP with protobuf.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
 use bytes::{BufMut, Bytes};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, TE, USER_AGENT};
 use http::{HeaderMap, Request, Response, StatusCode, Version};
@@ -10,6 +12,7 @@ use proxy_core::telemetry::trace::{TRACEPARENT, string_attribute};
 use proxy_rules::snapshot::TracingConfig;
 use proxy_wire::http::{Body, BodyError, ERROR_HEADER, grpc_status};
 use std::time::Duration;
+use xds_api::google::rpc;
 use xds_api::opentelemetry::proto::collector::trace::v1::{
     ExportTraceServiceRequest, ExportTraceServiceResponse,
 };
@@ -29,6 +32,15 @@ const MAX_RESPONSE_BYTES: usize = 16 * 1024;
 /// The statuses that OTLP defines as retryable: CANCELLED, DEADLINE_EXCEEDED, ABORTED,
 /// OUT_OF_RANGE, UNAVAILABLE and DATA_LOSS.
 const RETRYABLE_STATUSES: [u32; 6] = [1, 4, 10, 11, 14, 15];
+/// OTLP defines this status as retryable only with a [`RetryInfo`].
+const RESOURCE_EXHAUSTED: u32 = 8;
+
+/// `google.rpc.RetryInfo`, with which a gRPC collector throttles its clients.
+#[derive(Message)]
+struct RetryInfo {
+    #[prost(message, optional, tag = "1")]
+    retry_delay: Option<prost_types::Duration>,
+}
 
 /// The reason why spans did not reach the collector.
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +73,12 @@ pub(super) enum ExportError {
         retry_after: Duration,
     },
     #[error("gRPC status {status}: {message}")]
-    Status { status: u32, message: String },
+    Status {
+        status: u32,
+        message: String,
+        /// The delay of the status's [`RetryInfo`], if it has one.
+        retry_after: Option<Duration>,
+    },
     #[error("the collector rejected spans: {message:?}")]
     Rejected { spans: usize, message: String },
 }
@@ -72,6 +89,11 @@ impl ExportError {
     pub(super) fn is_transient(&self) -> bool {
         match self {
             Self::Unresolved | Self::NoHeaders | Self::Interrupted(_) => true,
+            Self::Status {
+                status: RESOURCE_EXHAUSTED,
+                retry_after,
+                ..
+            } => retry_after.is_some(),
             Self::Status { status, .. } => RETRYABLE_STATUSES.contains(status),
             Self::NotGrpc(status) | Self::HttpStatus { status, .. } => {
                 matches!(status.as_u16(), 429 | 502..=504)
@@ -84,6 +106,7 @@ impl ExportError {
     pub(super) fn retry_after(&self) -> Duration {
         match self {
             Self::HttpStatus { retry_after, .. } => *retry_after,
+            Self::Status { retry_after, .. } => retry_after.unwrap_or_default(),
             _ => Duration::ZERO,
         }
     }
@@ -179,9 +202,29 @@ pub(super) async fn read_response(
             let message = trailers.get("grpc-message");
             let message = message.and_then(|value| value.to_str().ok());
             let message = message.unwrap_or_default().to_owned();
-            Err(ExportError::Status { status, message })
+            Err(ExportError::Status {
+                status,
+                message,
+                retry_after: retry_delay(&trailers),
+            })
         }
     }
+}
+
+/// Returns the delay of the [`RetryInfo`] among the details of a gRPC status.
+fn retry_delay(trailers: &HeaderMap) -> Option<Duration> {
+    let text = trailers.get("grpc-status-details-bin")?.to_str().ok()?;
+    // The padding of gRPC's binary metadata is optional.
+    let encoded = STANDARD_NO_PAD.decode(text.trim_end_matches('=')).ok()?;
+    let status = rpc::Status::decode(&*encoded).ok()?;
+    let mut details = status.details.iter();
+    let detail = details.find(|detail| detail.type_url.ends_with("/google.rpc.RetryInfo"))?;
+    let delay = RetryInfo::decode(&*detail.value).ok()?.retry_delay;
+    Some(
+        delay
+            .and_then(|delay| delay.try_into().ok())
+            .unwrap_or_default(),
+    )
 }
 
 fn check_http_status(status: StatusCode, headers: &HeaderMap) -> Result<(), ExportError> {

@@ -12,6 +12,7 @@ use proxy_core::telemetry::trace::SpanQueue;
 use proxy_core::testing::LogCapture;
 use proxy_core::testing::apps::{self, TEST_TIMEOUT};
 use proxy_core::testing::free_address;
+use proxy_core::testing::spans::tracing_config;
 use proxy_rules::snapshot::Protocol;
 use proxy_wire::testing::Authority;
 use std::convert::Infallible;
@@ -122,4 +123,29 @@ async fn an_unavailable_collector_gets_the_batch_again() {
         () = exporter.export_batch(vec![Span::default()]) => panic!("the batch was discarded"),
         [first, second] = receiving => assert_eq!(first, second),
     }
+}
+
+#[tokio::test]
+async fn an_exhausted_collector_is_retried_only_if_it_names_a_delay() {
+    // A `google.rpc.Status` with the code 8, and a `RetryInfo` of 7 s.
+    const DETAILS: &str =
+        "CAgaMAoodHlwZS5nb29nbGVhcGlzLmNvbS9nb29nbGUucnBjLlJldHJ5SW5mbxIECgIIBw==";
+    let check = async |status: u32, details: &str, expected: Option<u64>| {
+        let response = Response::builder()
+            .header("grpc-status", status)
+            .header("grpc-status-details-bin", details);
+        let response = response.body(proxy_wire::http::Body::full(Bytes::new()));
+        let config = tracing_config();
+        let error = otlp::read_response(&config, response.unwrap())
+            .await
+            .unwrap_err();
+        let delay = error.is_transient().then(|| error.retry_after().as_secs());
+        assert_eq!(delay, expected, "{status} {details}");
+    };
+    check(8, DETAILS, Some(7)).await;
+    check(8, DETAILS.trim_end_matches('='), Some(7)).await;
+    check(8, "CAg", None).await;
+    check(8, "not base64", None).await;
+    check(14, DETAILS, Some(7)).await;
+    check(3, DETAILS, None).await;
 }
