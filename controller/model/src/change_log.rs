@@ -154,6 +154,11 @@ fn affected_services(mesh: &Mesh, key: &ObjectKey) -> Vec<Name> {
     if let Some(target) = mesh.any_policy_target(key) {
         return affected_services(mesh, &target_key(name, target));
     }
+    if let Some(policy) = mesh.server_policy(key)
+        && policy.selector().is_some()
+    {
+        return mesh.services_guarded_by(&policy);
+    }
     if key.kind() == Kind::Service {
         return vec![name.clone()];
     }
@@ -278,5 +283,19 @@ spec: {{parentRefs: [{{kind: Service, group: '', name: web}}], rules: [{{backend
         ];
         assert_eq!(lines(&log), expected);
         assert_eq!(log.state.changes().config[1].author, "helm");
+    }
+
+    #[test]
+    fn a_policy_with_a_selector_concerns_only_the_services_that_it_guards() {
+        let mut log = TestLog::new();
+        log.run(Command::Observe(shop(1))).into_result().unwrap();
+        let policy = "
+apiVersion: maille.dev/v1alpha1
+kind: AuthorizationPolicy
+metadata: {name: closed, namespace: shop}
+spec: {selector: {matchLabels: {app: web}}, action: Deny, rules: [{}]}";
+        log.put(policy).into_result().unwrap();
+        let expected = r#"AuthorizationPolicy closed created ["shop/web"]"#;
+        assert_eq!(lines(&log)[1], expected);
     }
 }

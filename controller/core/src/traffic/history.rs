@@ -42,6 +42,9 @@ fn folds(stats: &TrafficStats) -> [(usize, Fold); 3] {
 /// The counts of some series over one period.
 pub(super) type Flows = Vec<(Series, TrafficStats)>;
 
+/// The start and the end of the last run of errors of each series that has one.
+pub(super) type ErrorRuns = HashMap<EncodedSeries, (Millis, Millis)>;
+
 #[derive(Debug, Default)]
 pub(super) struct History {
     /// The workload itself.
@@ -134,6 +137,35 @@ impl History {
             }
         }
         folded
+    }
+
+    /// Adds this history's runs of errors to `runs`, unless that has a later one.
+    pub(super) fn collect_error_runs(&self, runs: &mut ErrorRuns) {
+        for (series, entry) in &self.series {
+            if let Some(run) = entry.errors
+                && runs.get(series).is_none_or(|(_, end)| *end < run.1)
+            {
+                runs.insert(series.clone(), run);
+            }
+        }
+    }
+
+    /// Corrects the start of the runs of errors that began in the period from `start`.
+    ///
+    /// Such a run may continue an `earlier` one, which the proxy reported to another controller.
+    /// Otherwise it had begun by the period's last `interval`. No more is known of a period that a
+    /// proxy has merged from several, and an earlier date could precede the errors' cause.
+    pub(super) fn date_error_runs(&mut self, start: Millis, interval: Millis, earlier: &ErrorRuns) {
+        for (series, entry) in &mut self.series {
+            let Some((since, end)) = entry.errors.as_mut().filter(|(since, _)| *since >= start)
+            else {
+                continue;
+            };
+            *since = match earlier.get(series) {
+                Some(&(began, ended)) if start - ended < ERROR_PAUSE => began,
+                _ => (*end - interval).max(*since),
+            };
+        }
     }
 
     /// Drops details of a series until it is known or fits. Returns whether it had to.

@@ -16,7 +16,7 @@ pub struct Series {
 }
 
 /// A series as it is stored. A decoded flow takes several times the memory of an encoded one.
-#[derive(Debug, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct EncodedSeries {
     direction: Direction,
     coverage: Coverage,

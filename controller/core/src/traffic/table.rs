@@ -245,6 +245,7 @@ impl Reporter {
         table.change(&mut history, |history| {
             history.expire(now, archive_share);
             let is_folded = history.is_folded(now);
+            let error_runs = history.error_runs();
             // A copy is rarely read, so it gets less.
             let (tiers, share) = match holders {
                 Some(holders) => (history.copy_of(holders), share / 2),
@@ -259,6 +260,8 @@ impl Reporter {
             let start = end - millis(period).min(MAX_PERIOD);
             let folded = tiers.recent.record(flows, (start, end), has_capacity);
             table.metrics.folded.inc_by(folded);
+            let interval = millis(table.interval);
+            tiers.recent.date_error_runs(start, interval, &error_runs);
         });
     }
 }
@@ -338,6 +341,30 @@ mod tests {
         assert_eq!(table.metrics.folded.get(), 0);
         report(&reporters[1], Mesh::None, 15..20);
         assert_eq!(table.metrics.folded.get(), 5);
+    }
+
+    #[test]
+    fn errors_keep_their_start_when_a_proxy_changes_its_controller() {
+        let table = TrafficTable::new(INTERVAL, TableMetrics::default());
+        let reporter = open(&table, 1);
+        let failure = || {
+            let series = Series::native(Direction::Outbound, Flow::default(), false);
+            let stats = TrafficStats {
+                failed: 1,
+                ..TrafficStats::default()
+            };
+            vec![(series, stats)]
+        };
+        // The proxy has merged its oldest periods, and has used two other controllers.
+        for (holders, length, age) in [(vec![1, 2], 40, 120), (vec![2], 110, 10)] {
+            let period = (Duration::from_secs(length), Duration::from_secs(age));
+            reporter.record_copy(Party::default(), holders, period, failure());
+        }
+        reporter.record(Party::default(), INTERVAL, failure());
+        let history = reporter.history.lock();
+        let (_, _, since) = history.own.recent.series().next().unwrap();
+        let age_seconds = (table.clock().now - since.unwrap()) / 1_000;
+        assert!((130..140).contains(&age_seconds), "{age_seconds}");
     }
 
     /// Returns the number of requests in the recent histories.

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use xds_api::maille::v1::Party;
 use xds_api::traffic::{HISTORY_SECONDS, WINDOW_SECONDS};
 
-use super::history::{Flows, History};
+use super::history::{ErrorRuns, Flows, History};
 use super::series::Fold;
 use super::slot::Millis;
 use controller_model::heap::allocated;
@@ -140,6 +140,17 @@ impl WorkloadTraffic {
         let histories =
             tiers.flat_map(|it| [Some(&it.recent), (length > RECENT).then_some(&it.archive)]);
         histories.flatten().collect()
+    }
+
+    /// Returns the runs of errors that may continue in another of this workload's histories.
+    pub(super) fn error_runs(&self) -> ErrorRuns {
+        let mut runs = ErrorRuns::new();
+        if self.has_copies() {
+            for tiers in self.tiers() {
+                tiers.recent.collect_error_runs(&mut runs);
+            }
+        }
+        runs
     }
 
     pub(super) fn has_copies(&self) -> bool {
