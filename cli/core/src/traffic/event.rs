@@ -5,28 +5,13 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde::Serialize;
 use xds_api::maille::v1::flow::Protocol;
-use xds_api::maille::v1::{Direction, TapEvent, TapFilter};
+use xds_api::maille::v1::{Direction, TapEvent};
 use xds_api::traffic::grpc_status_name;
 
+use super::errors::is_status;
 use super::format::{format_bytes, format_duration};
 use super::party::PartyView;
-use crate::args::filter::StatusFilter;
-
-/// Adds the values of `--status` to a filter.
-pub fn add_statuses(filter: &mut TapFilter, statuses: &[StatusFilter]) {
-    for status in statuses {
-        match *status {
-            StatusFilter::Http(range) => filter.statuses.push(range),
-            StatusFilter::Grpc(code) => filter.grpc_statuses.push(code),
-            StatusFilter::Error => filter.failed = true,
-        }
-    }
-}
-
-/// Returns whether an error is the server's status, rather than a proxy's reason.
-pub(super) fn is_status(error: &str) -> bool {
-    error.starts_with("HTTP ") || error.starts_with("gRPC ")
-}
+use super::reports::Security;
 
 /// One event. A text that does not apply is empty.
 #[derive(Debug, Serialize)]
@@ -40,6 +25,8 @@ pub struct EventView {
     pub server: PartyView,
     pub port: u32,
     pub(crate) mtls: bool,
+    #[serde(skip)]
+    security: Security,
     pub(crate) client_identity: String,
     /// The address of a gateway's outside client.
     pub(crate) client_address: String,
@@ -90,6 +77,7 @@ impl From<TapEvent> for EventView {
             server: PartyView::of(flow.server.as_ref()),
             port: flow.port,
             mtls: flow.mtls,
+            security: Security::of(&flow),
             client_identity: flow.client.map(|it| it.identity).unwrap_or_default(),
             client_address: event.client_address,
             method: event.method,
@@ -152,7 +140,7 @@ impl EventView {
         let mut fields = vec![
             ("reason", self.reason().unwrap_or_default().to_owned()),
             ("from", self.client_address.clone()),
-            ("tls", when(!self.mtls, "none".to_owned())),
+            ("tls", when(self.security.is_plaintext(), "none".to_owned())),
             ("route", self.route.clone()),
             (
                 "backend",
@@ -170,5 +158,28 @@ impl EventView {
         ];
         fields.retain(|(_, value)| !value.is_empty());
         fields
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use xds_api::maille::v1::Flow;
+
+    use super::*;
+
+    #[test]
+    fn only_a_request_that_was_sent_can_lack_tls() {
+        for (error, expected) in [("", true), ("fault", false), ("denied", false)] {
+            let flow = Flow {
+                error: error.to_owned(),
+                ..Flow::default()
+            };
+            let event = EventView::from(TapEvent {
+                flow: Some(flow),
+                ..TapEvent::default()
+            });
+            let lacks_tls = event.explanation().contains(&("tls", "none".to_owned()));
+            assert_eq!(lacks_tls, expected, "{error}");
+        }
     }
 }

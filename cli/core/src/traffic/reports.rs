@@ -7,6 +7,7 @@ use serde::Serialize;
 use xds_api::maille::v1::traffic_request::{Dimension, Granularity, Perspective};
 use xds_api::maille::v1::{Flow, Mesh, Party, TrafficRequest, TrafficRow};
 
+use super::errors::is_denial;
 use super::figures::{Figures, group};
 use super::party::{PartyView, is_meshed};
 
@@ -63,6 +64,8 @@ impl Security {
             _ if flow.mtls => Self::Mtls,
             _ if is_meshed(flow.server.as_ref()) => Self::Plaintext,
             PartyView::SERVICE => Self::None,
+            // A gateway denies a request before it selects a backend.
+            "Other" if is_denial(&flow.error) => Self::None,
             _ if UNSENT_REASONS
                 .iter()
                 .chain(&REJECTION_REASONS)
@@ -72,6 +75,11 @@ impl Security {
             }
             _ => Self::UnmeshedServer,
         }
+    }
+
+    /// Returns whether the traffic reached a server without mTLS.
+    pub fn is_plaintext(self) -> bool {
+        matches!(self, Self::Plaintext | Self::UnmeshedServer)
     }
 
     pub fn label(self) -> &'static str {
@@ -210,6 +218,12 @@ pub fn decisions(rows: &[TrafficRow]) -> Vec<DecisionRow> {
         },
     )
     .collect()
+}
+
+/// Returns the policy that denied a flow, as in [`DecisionRow::policy`].
+pub fn denying_policy(flow: &Flow) -> Option<&str> {
+    let (decision, policy) = decide(flow)?;
+    (decision == Decision::Denied && !policy.is_empty()).then_some(policy)
 }
 
 /// Returns the decision and its policy, or `None` if the traffic may not have been authorized.

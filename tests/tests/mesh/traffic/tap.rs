@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
-use maille_tests::mesh::NAMESPACE;
+use maille_tests::mesh::{NAMESPACE, route, send_line};
 use maille_tests::wait;
 use serde_json::json;
 
@@ -23,6 +23,7 @@ async fn a_tap_filters_hides_values_and_needs_its_own_permission() -> anyhow::Re
     fixture.deny_admin_path().await?;
     check_filters(&fixture.admin(), caller, other).await?;
     check_service_ports(&fixture, caller).await?;
+    check_errors_agree_with_stat(&fixture, caller).await?;
     check_hidden_values(&fixture, caller).await?;
     check_permission_and_audit(&fixture).await
 }
@@ -67,6 +68,37 @@ async fn check_filters(admin: &User, caller: SocketAddr, other: SocketAddr) -> a
         );
     }
     Ok(())
+}
+
+/// `--status error` shows each request once that `stat` lists as an error, wherever it ended.
+async fn check_errors_agree_with_stat(fixture: &Fixture, caller: SocketAddr) -> anyhow::Result<()> {
+    let backends = json!([{"name": "api", "port": 80}]);
+    let unroutable = json!({"matches": [{"path": {"value": "/nowhere"}}], "backendRefs": []});
+    let rules = json!([unroutable, {"backendRefs": backends}]);
+    fixture.apply(&route("api", &rules)).await?;
+    let tap = LiveCommand::start(&fixture.admin(), "tap svc/api --status error -o json", 1).await?;
+    // Only the caller sees this request, and the command does not announce the callers' tap.
+    wait::until("the caller is tapped", TIMEOUT, async || {
+        send_line(caller, "GET /nowhere").await?;
+        ensure!(!tap.events().is_empty(), tap.process.tail());
+        anyhow::Ok(())
+    })
+    .await?;
+    send(caller, 1, "GET /fine", 200).await?;
+    send(caller, 1, "GET /admin", 403).await?;
+    send(caller, 1, "GET /missing x-reply-status=404", 404).await?;
+    send(caller, 1, "GET /broken x-reply-status=500", 500).await?;
+    send_line(caller, "GET /nowhere/last").await?;
+    wait::until("each error is shown once", TIMEOUT, async || {
+        let events = tap.events();
+        let mut paths = Vec::from_iter(events.iter().filter_map(|it| it["path"].as_str()));
+        paths.retain(|path| *path != "/nowhere");
+        paths.sort_unstable();
+        let expected = ["/admin", "/broken", "/missing", "/nowhere/last"];
+        ensure!(paths == expected, "{paths:?}");
+        anyhow::Ok(())
+    })
+    .await
 }
 
 /// A Service's tap omits the other ports of its workloads.

@@ -141,12 +141,13 @@ impl TapSession {
     }
 }
 
-/// Returns whether a tap looks for a proxy's reason in the requests to a named resource.
+/// Returns whether a tap looks for errors in the requests to a named resource. `maille stat` also
+/// counts those that only its callers see.
 fn watches_callers(request: &TapRequest) -> bool {
     request
         .filter
         .as_ref()
-        .is_some_and(|it| !it.error.is_empty())
+        .is_some_and(|it| it.failed || it.denied || !it.error.is_empty())
         && request
             .target
             .as_ref()

@@ -136,7 +136,8 @@ impl TopTable {
             Reverse(match order {
                 Order::Count => stats.total().into(),
                 Order::Errors => {
-                    u128::from(stats.total_failed()) + u128::from(stats.total_denied())
+                    let errors = row.figures.ranked_errors().into_iter();
+                    errors.map(|(_, count)| u128::from(count)).sum()
                 }
                 Order::Latency => stats
                     .latency(0.99)

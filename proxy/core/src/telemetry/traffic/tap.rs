@@ -191,11 +191,15 @@ fn matches_filter(filter: &TapFilter, record: &Record, details: &RecordDetails) 
 fn matches_status(filter: &TapFilter, record: &Record) -> bool {
     let status = record.status.map_or(0, |status| u32::from(status.as_u16()));
     let mut ranges = filter.statuses.iter();
-    let is_unset = filter.statuses.is_empty() && filter.grpc_statuses.is_empty() && !filter.failed;
+    let is_unset = filter.statuses.is_empty()
+        && filter.grpc_statuses.is_empty()
+        && !filter.failed
+        && !filter.or_denied;
     is_unset
         || ranges.any(|range| (range.min..=range.max).contains(&status))
         || record
             .grpc_status
             .is_some_and(|code| filter.grpc_statuses.contains(&code))
         || (filter.failed && matches!(record.outcome(), Outcome::Failed(_)))
+        || (filter.or_denied && matches!(record.outcome(), Outcome::Denied(_)))
 }

@@ -155,6 +155,11 @@ fn tap_filters_apply_to_the_completed_request() {
     );
     check(|_, it| it.failed = true, &["/b"]);
     check(|_, it| it.denied = true, &["/c"]);
+    check(|_, it| it.or_denied = true, &["/c"]);
+    check(
+        |_, it| (it.failed, it.or_denied) = (true, true),
+        &["/b", "/c"],
+    );
     check(|_, it| it.path_prefix = "/a".to_owned(), &["/a?key=*"]);
     check(|_, it| it.path_prefix = "/a?key=s".to_owned(), &[]);
     check(|_, it| it.method = "POST".to_owned(), &[]);
