@@ -3,13 +3,11 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 
-import { inspect, withPage } from "./browser.js";
+import { card, inspect, withPage } from "./browser.js";
 
 const [url, program, ...apply] = process.argv.slice(2);
 /** One reporting interval and one refresh, with a margin. */
 const LIMIT_MS = 15_000;
-
-const card = (page, name) => page.getByRole("region", { name, exact: true });
 
 /** Checks that no visible label covers another. */
 async function checkLabels(page) {

@@ -2,12 +2,11 @@
 // Arguments: the URLs of an administrator's dashboard, and of that of a viewer of `shop`.
 import assert from "node:assert/strict";
 
-import { inspect, refreshed, withPage } from "./browser.js";
+import { card, inspect, refreshed, withPage } from "./browser.js";
 
 const [admin, viewer] = process.argv.slice(2);
 const HIDDEN_NAMES = /bank|teller|vault/;
 
-const card = (page, name) => page.getByRole("region", { name, exact: true });
 const positions = (page) =>
   page.locator(".node").evaluateAll((nodes) => nodes.map((node) => node.getAttribute("transform")));
 

@@ -12,6 +12,8 @@ use super::location::Location;
 #[derive(Debug, Clone)]
 pub(super) struct Call {
     pub(super) client: PartyView,
+    /// Empty if none of the traffic used mTLS.
+    pub(super) client_identity: String,
     /// The Service that the client called, if it is known.
     pub(super) service: Option<PartyView>,
     /// For requests that reached no server: the Service that they were routed to, or its only
@@ -22,8 +24,12 @@ pub(super) struct Call {
     /// Whether some of the requests reached no server.
     pub(super) has_unsent: bool,
     pub(super) security: Security,
-    /// The `<namespace>/<name>` of the Services and routes that the traffic used.
-    pub(super) names: BTreeSet<String>,
+    /// The `<namespace>/<name>` of the Services that the traffic used.
+    pub(super) services: BTreeSet<String>,
+    /// Likewise for routes.
+    pub(super) routes: BTreeSet<String>,
+    /// The policies that denied some of the traffic, after [`add_denying_policies`].
+    pub(super) denying_policies: BTreeSet<String>,
     pub(super) figures: Figures,
 }
 
@@ -69,6 +75,31 @@ pub(super) fn calls(rows: &[TrafficRow]) -> Vec<Call> {
     })
 }
 
+/// Returns the request for [`add_denying_policies`]. Only the proxy that denies knows the policy.
+pub(super) fn denials_request(calls: TrafficRequest) -> TrafficRequest {
+    let mut request = TrafficRequest {
+        changes_seconds: 0,
+        ..calls
+    };
+    request.set_perspective(Perspective::Server);
+    request.group_by.push(Dimension::Authorization.into());
+    request
+}
+
+/// Adds the policies in `rows` to the calls that they denied.
+pub(super) fn add_denying_policies(calls: &mut [Call], rows: &[TrafficRow]) {
+    let mut denied: Vec<&mut Call> = calls.iter_mut().filter(|it| it.has_denials()).collect();
+    for flow in rows.iter().flat_map(|row| &row.flow) {
+        let Some(policy) = traffic::denying_policy(flow) else {
+            continue;
+        };
+        let denial = Call::new(flow, Figures::default());
+        for call in denied.iter_mut().filter(|call| call.includes(&denial)) {
+            call.denying_policies.insert(policy.to_owned());
+        }
+    }
+}
+
 fn servers_by_service(
     pairs: impl Iterator<Item = (PartyView, PartyView)>,
 ) -> BTreeMap<PartyView, BTreeSet<PartyView>> {
@@ -107,20 +138,24 @@ impl Call {
             };
             server = PartyView::new("Route", "", name);
         }
-        let names =
+        let services =
             [&flow.service, &flow.backend].map(|it| it.split(':').next().unwrap_or_default());
-        let names = names
-            .into_iter()
-            .chain([route])
-            .filter(|name| !name.is_empty());
+        let set = |names: &[&str]| {
+            let names = names.iter().filter(|name| !name.is_empty());
+            names.map(ToString::to_string).collect()
+        };
+        let client = flow.client.as_ref();
         Self {
-            client: PartyView::of(flow.client.as_ref()),
+            client: PartyView::of(client),
+            client_identity: client.map(|it| it.identity.clone()).unwrap_or_default(),
             service: PartyView::service(&flow.service).filter(|_| server.kind != PartyView::HOST),
             is_split: false,
             has_unsent: security == Security::None,
             server,
             security,
-            names: names.map(str::to_owned).collect(),
+            services: set(&services),
+            routes: set(&[route]),
+            denying_policies: BTreeSet::new(),
             figures,
         }
     }
@@ -137,8 +172,34 @@ impl Call {
             self.service = None;
         }
         self.has_unsent |= other.has_unsent;
-        self.names.extend(other.names.iter().cloned());
+        if self.client_identity.is_empty() {
+            self.client_identity.clone_from(&other.client_identity);
+        }
+        self.services.extend(other.services.iter().cloned());
+        self.routes.extend(other.routes.iter().cloned());
         self.figures.add(&other.figures);
+    }
+
+    /// Returns whether this call has the traffic of `part`, which its server may have reported.
+    fn includes(&self, part: &Self) -> bool {
+        // A server may know its client only by the identity.
+        let has_identity =
+            !part.client_identity.is_empty() && part.client_identity == self.client_identity;
+        let is_unsent_to_service =
+            part.has_unsent && part.service.is_some() && part.service == self.service;
+        (has_identity || part.client == self.client)
+            && (is_unsent_to_service || part.server == self.server)
+    }
+
+    pub(super) fn has_denials(&self) -> bool {
+        self.figures.stats.total_denied() > 0
+    }
+
+    /// Returns the client, the server, and the Service if it is known.
+    pub(super) fn parties(&self) -> impl Iterator<Item = &PartyView> {
+        [&self.client, &self.server]
+            .into_iter()
+            .chain(&self.service)
     }
 
     /// Returns the party whose page has all of this traffic at the server's end.

@@ -69,7 +69,7 @@ pub(super) fn page(location: &Location, content: Content) -> Html {
                 }
                 main {
                     div .toolbar { (content.toolbar) }
-                    p #stale .note.failing role="status" hidden {}
+                    p #stale .note.degraded role="status" hidden {}
                     div #live {
                         @for note in &content.notes { p .note { (note) } }
                         (content.live)

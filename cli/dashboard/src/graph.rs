@@ -9,6 +9,6 @@ mod svg;
 
 pub(super) use layout::LayoutCache;
 pub(super) use svg::render;
-pub(super) use topology::Topology;
 #[cfg(test)]
 pub(super) use topology::tests::chain;
+pub(super) use topology::{GraphView, Topology};

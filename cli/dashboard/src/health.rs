@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cli_core::traffic::Figures;
+use cli_core::traffic::{Figures, is_denial};
 use maud::{Html, html};
 
 /// The share of failures from which traffic is degraded, and from which it is failing.
@@ -11,6 +11,8 @@ const FAILING_FROM: f64 = 0.05;
 /// The share of retries, and that of client errors, from which traffic is degraded.
 const RETRIED_FROM: f64 = 0.05;
 const REJECTED_FROM: f64 = 0.5;
+/// Replacing a replica causes fewer retries, which at a low rate are a large share.
+const MANY_RETRIES: u64 = 5;
 /// The age from which a request in flight may be stuck.
 const STALLED_FROM: Duration = Duration::from_secs(5);
 /// Fewer waiting requests may be watches that have had nothing to report.
@@ -72,9 +74,7 @@ impl Health {
     pub(super) fn of_error(error: &str) -> Self {
         match error {
             "" => Self::Healthy,
-            "denied" | "egress_denied" | "plaintext" | "rate_limited" | "unauthenticated" => {
-                Self::Denied
-            }
+            _ if is_denial(error) => Self::Denied,
             _ => Self::Failing,
         }
     }
@@ -124,10 +124,11 @@ pub(super) fn diagnose(figures: &Figures) -> (Health, Option<String>) {
         .client_errors
         .values()
         .fold(0, |sum: u64, it| sum.saturating_add(*it));
-    let (rejected, retried) = (
-        share(rejected, stats.requests),
-        share(stats.retries, stats.requests),
-    );
+    let rejected = share(rejected, stats.requests);
+    let retried = match stats.retries {
+        ..MANY_RETRIES => 0.0,
+        retries => share(retries, stats.requests),
+    };
     let failures = Health::of_failures(figures);
     let failed = match failures {
         Health::Denied => "denied".to_owned(),
@@ -202,6 +203,10 @@ mod tests {
         check(|_| (), (Health::Healthy, None));
         check(|it| it.failed = 30, (Health::Failing, Some("30% failed")));
         check(|it| it.denied = 100, (Health::Denied, Some("denied")));
+        check(
+            |it| (it.requests, it.retries) = (10, 1),
+            (Health::Healthy, None),
+        );
         check(
             |it| it.retries = 20,
             (Health::Degraded, Some("20% retried")),

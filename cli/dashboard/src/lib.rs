@@ -9,11 +9,14 @@ mod source;
 mod health;
 mod widgets;
 mod calls;
+mod outages;
 mod changes;
+mod problems;
 mod chart;
 mod frame;
 mod graph;
 mod pages;
+mod taps;
 mod server;
 
 use std::net::{Ipv4Addr, SocketAddr};

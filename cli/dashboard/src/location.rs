@@ -15,6 +15,9 @@ pub(super) const WINDOWS: [(u32, &str); 6] = [
     (86_400, "24h"),
 ];
 
+/// The kind of a Gateway. It has no page, because its traffic is that of its proxies.
+pub(super) const GATEWAY: &str = "Gateway";
+
 /// A page, by its path after the token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Page {
@@ -107,7 +110,7 @@ impl Location {
 
     /// Returns the page of a party, if it has one. That of a namespace is its graph.
     pub(super) fn page_of(&self, party: &PartyView) -> Option<Self> {
-        let selector = party.selector()?;
+        let selector = party.selector().filter(|it| it.kind != GATEWAY)?;
         let page = if selector.kind.is_empty() {
             Page::Graph
         } else {

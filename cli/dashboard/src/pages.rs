@@ -1,6 +1,8 @@
 //! The pages. Each fetches its data on one connection, and then renders it without IO.
 
+mod filter;
 mod attention;
+mod members;
 mod peerings;
 mod control_plane;
 mod graph;
@@ -13,7 +15,7 @@ pub(super) use control_plane::control_plane;
 pub(super) use graph::graph;
 pub(super) use list::list;
 pub(super) use resource::resource;
-pub(super) use tap::tap;
+pub(super) use tap::RunningTap;
 pub(super) use why::why;
 
 use cli_core::cluster::Client;

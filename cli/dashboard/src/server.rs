@@ -8,9 +8,8 @@ use cli_core::failure::{Exit, Failure, Outcome};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Full, StreamBody};
-use hyper::body::{Frame, Incoming};
+use http_body_util::Full;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -20,6 +19,7 @@ use super::access::{SECURITY_HEADERS, Token};
 use super::graph::LayoutCache;
 use super::location::{Location, Page};
 use super::source::Source;
+use super::taps::{IDLE_TIMEOUT, Taps};
 use super::{frame, pages};
 
 /// A browser opens six connections for all its tabs.
@@ -44,12 +44,13 @@ const ASSETS: [(&str, &str, &str); 3] = [
     ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
 ];
 
-type Body = UnsyncBoxBody<Bytes, Infallible>;
+type Body = Full<Bytes>;
 
 pub(super) struct Server {
     token: Token,
     source: Source,
     layouts: LayoutCache,
+    taps: Taps,
 }
 
 impl Server {
@@ -58,11 +59,13 @@ impl Server {
             token,
             source,
             layouts: LayoutCache::default(),
+            taps: Taps::default(),
         }
     }
 
     pub(super) async fn accept(&self, listener: TcpListener) -> Outcome {
         let mut connections = FuturesUnordered::new();
+        let mut sweeps = tokio::time::interval(IDLE_TIMEOUT);
         loop {
             tokio::select! {
                 accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
@@ -71,6 +74,7 @@ impl Server {
                     Err(error) => return Err(Failure::failed("cannot accept a connection").caused_by(error)),
                 },
                 Some(()) = connections.next() => {}
+                _ = sweeps.tick() => self.taps.stop_idle(),
             }
         }
     }
@@ -126,11 +130,8 @@ impl Server {
     }
 
     async fn tap(&self, location: &Location) -> Response<Body> {
-        match pages::tap(location, &self.source).await {
-            Ok(lines) => {
-                let frames = lines.map(|text| Ok(Frame::data(Bytes::from(text))));
-                response(StatusCode::OK, TEXT, StreamBody::new(frames).boxed_unsync())
-            }
+        match self.taps.poll(location, &self.source).await {
+            Ok(rows) => full(StatusCode::OK, HTML, rows.into_string()),
             Err(failure) => full(status_of(&failure), TEXT, failure.to_string()),
         }
     }
@@ -146,11 +147,7 @@ fn status_of(failure: &Failure) -> StatusCode {
 }
 
 fn full(status: StatusCode, kind: &'static str, content: impl Into<Bytes>) -> Response<Body> {
-    response(status, kind, Full::new(content.into()).boxed_unsync())
-}
-
-fn response(status: StatusCode, kind: &'static str, body: Body) -> Response<Body> {
-    let mut response = Response::new(body);
+    let mut response = Response::new(Full::new(content.into()));
     *response.status_mut() = status;
     response
         .headers_mut()

@@ -10,6 +10,14 @@ use super::location::Location;
 /// The rows of a table, beyond which the rest is only counted.
 pub(super) const MAX_ROWS: usize = 200;
 
+/// Whether everything runs that should.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Availability {
+    Up,
+    Down,
+    Unknown,
+}
+
 /// Renders text from a request, in which control characters become visible.
 pub(super) fn untrusted(text: &str) -> Html {
     html! { code { (one_line(text)) } }
@@ -30,6 +38,12 @@ pub(super) fn party(location: &Location, party: &PartyView) -> Html {
             span title=(party.kind) { (name) }
         }
     }
+}
+
+/// Returns whether a lowercase word is part of a party's name, as any page or command prints it.
+pub(super) fn has_word(party: &PartyView, word: &str) -> bool {
+    let plain = format!("{}/{}", party.namespace, party.label());
+    plain.contains(word) || party.to_string().contains(word)
 }
 
 pub(super) fn security(security: Security) -> Html {
@@ -133,14 +147,22 @@ pub(super) fn tile(label: &str, value: &str, health: Health) -> Html {
 }
 
 /// Renders the headline figures of some traffic.
-pub(super) fn tiles(it: &Figures) -> Html {
+pub(super) fn tiles(it: &Figures, availability: Availability) -> Html {
+    let has_only_successes = it.stats.succeeded() == it.stats.requests;
+    let (success, health) = match (availability, Health::of_failures(it)) {
+        // No proxy counts the requests that fail because nothing runs.
+        (Availability::Down, _) if has_only_successes => ("outage".to_owned(), Health::Failing),
+        (Availability::Down, _) => (it.success(), Health::Failing),
+        (Availability::Unknown, Health::Healthy) => (it.success(), Health::Idle),
+        (_, health) => (it.success(), health),
+    };
     let denied = if it.stats.total_denied() > 0 {
         Health::Denied
     } else {
         Health::Idle
     };
     html! {
-        (tile("Success", &it.success(), Health::of_failures(it)))
+        (tile("Success", &success, health))
         (tile("Requests/s", &it.rate(), Health::Idle))
         (tile("p50", &it.latency(0.5), Health::Idle))
         (tile("p99", &it.latency(0.99), Health::Idle))
@@ -161,4 +183,19 @@ pub(super) fn total<'a>(all: impl IntoIterator<Item = &'a Figures>) -> Figures {
     let mut total = Figures::default();
     all.into_iter().for_each(|figures| total.add(figures));
     total
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_never_shows_as_complete_success() {
+        let mut figures = Figures::default();
+        figures.stats.requests = 10;
+        let html = |availability| tiles(&figures, availability).into_string();
+        assert!(html(Availability::Up).contains("100.00%"));
+        assert!(!html(Availability::Down).contains("100.00%"));
+        assert!(!html(Availability::Unknown).contains("healthy"));
+    }
 }

@@ -8,7 +8,12 @@ const LATE_MS = 5000;
 const RECONNECT_MS = 1000;
 /** The number of tapped requests that stay in the table. */
 const MAX_TAP_ROWS = 200;
+/** The parameters of the URL that describe the tap. */
+const TAP_PARAMETERS = ["tap", "status", "reason", "method", "path"];
 const ZOOM_STEP = 1.3;
+/** The range of the graph's initial scale. At the lowest, its smallest labels have over 10 pixels. */
+const READABLE_SCALE = 0.85;
+const MAX_SCALE = 1.2;
 /** The distance in pixels from which a press is a drag, not a click. */
 const DRAG_THRESHOLD = 4;
 
@@ -52,8 +57,10 @@ function toggleTheme() {
 
 // The graph. The user's view of it outlives each refresh.
 
-/** @type {{x: number, y: number, width: number, height: number} | null} */
-let view = null;
+/** @typedef {{x: number, y: number, width: number, height: number}} Area */
+
+/** @type {Area | "readable" | "whole"} */
+let view = "readable";
 /** @type {{x: number, y: number, moved: boolean} | null} */
 let drag = null;
 /** @type {string | null} */
@@ -64,12 +71,45 @@ function graph() {
   return document.querySelector("svg#graph");
 }
 
+/**
+ * Returns as much of the graph as fits at a scale of at least `minScale`. A part is chosen so that
+ * it includes the worst node.
+ * @param {SVGSVGElement} svg
+ * @param {number} minScale
+ * @returns {Area}
+ */
+function fittedArea(svg, minScale) {
+  const [x = 0, y = 0, width = 1, height = 1] = (svg.dataset.fit ?? "").split(" ").map(Number);
+  const scale = Math.max(minScale, Math.min(svg.clientWidth / width, svg.clientHeight / height, MAX_SCALE));
+  const worst = [".failing", ".degraded", ".denied"].map((state) => svg.querySelector(`.node${state}`)).find(Boolean);
+  const position = worst instanceof SVGGElement ? worst.transform.baseVal.getItem(0).matrix : { e: x, f: y };
+  /** @type {(start: number, length: number, visible: number, wanted: number) => number} */
+  const startOf = (start, length, visible, wanted) =>
+    visible >= length ? start - (visible - length) / 2 : Math.min(Math.max(start, wanted - visible / 3), start + length - visible);
+  const area = { width: svg.clientWidth / scale, height: svg.clientHeight / scale };
+  return { x: startOf(x, width, area.width, position.e), y: startOf(y, height, area.height, position.f), ...area };
+}
+
+/**
+ * Returns whether a node is outside the canvas, at least in part.
+ * @param {SVGSVGElement} svg
+ */
+function isCropped(svg) {
+  const canvas = svg.getBoundingClientRect();
+  return [...svg.querySelectorAll(".node")].some((node) => {
+    const { left, right, top, bottom } = node.getBoundingClientRect();
+    return left < canvas.left || right > canvas.right || top < canvas.top || bottom > canvas.bottom;
+  });
+}
+
 /** Applies the user's view and highlight to the graph, which may be new. */
 function updateGraph() {
   const svg = graph();
   if (!svg) return;
   svg.dataset.fit ??= svg.getAttribute("viewBox") ?? "";
-  svg.setAttribute("viewBox", view ? `${view.x} ${view.y} ${view.width} ${view.height}` : svg.dataset.fit);
+  const area = typeof view === "string" ? fittedArea(svg, view === "whole" ? 0 : READABLE_SCALE) : view;
+  svg.setAttribute("viewBox", `${area.x} ${area.y} ${area.width} ${area.height}`);
+  svg.classList.toggle("is-cropped", isCropped(svg));
   svg.classList.toggle("focused", highlighted !== null);
   const near = new Set([highlighted]);
   for (const link of svg.querySelectorAll(".link")) {
@@ -106,7 +146,7 @@ function zoom(action) {
   if (action === "in" || action === "out") {
     moveGraph({ factor: action === "in" ? ZOOM_STEP : 1 / ZOOM_STEP });
   } else if (action === "fit") {
-    view = null;
+    view = "whole";
     updateGraph();
   }
 }
@@ -123,6 +163,8 @@ function highlight(event) {
 
 /** @returns {void} */
 function listenToGraph() {
+  updateGraph();
+  addEventListener("resize", updateGraph);
   addEventListener("pointerover", highlight);
   addEventListener("focusin", highlight);
   addEventListener("pointerdown", (event) => {
@@ -154,6 +196,11 @@ function listenToGraph() {
 
 /** @param {KeyboardEvent} event */
 function onKey(event) {
+  const menu = document.querySelector("details.menu[open]");
+  if (menu && event.key === "Escape") {
+    menu.removeAttribute("open");
+    menu.querySelector("summary")?.focus();
+  }
   if (closest(event, "input") || event.ctrlKey || event.metaKey || event.altKey) return;
   /** @type {Record<string, [number, number]>} */
   const arrows = { ArrowLeft: [60, 0], ArrowRight: [-60, 0], ArrowUp: [0, 60], ArrowDown: [0, -60] };
@@ -172,6 +219,33 @@ function onKey(event) {
 }
 
 // Refreshing.
+
+/** The time of the data on the page. */
+let shownAt = new Date();
+
+/** Returns whether a refresh should have replaced the data by now. */
+function isOverdue() {
+  return Date.now() - shownAt.getTime() > REFRESH_MS + LATE_MS;
+}
+
+/**
+ * Dims the data, and shows its time and the reason why it is old. An empty reason undoes that.
+ * @param {string} reason
+ */
+function markStale(reason) {
+  const stale = element("#stale", HTMLElement);
+  stale.hidden = reason === "";
+  stale.textContent = `This data is from ${shownAt.toTimeString().slice(0, 8)}, and not current: ${reason}`;
+}
+
+/**
+ * Returns whether the user has selected text that a refresh would replace.
+ * @param {Element} live
+ */
+function hasSelection(live) {
+  const selection = getSelection();
+  return selection !== null && !selection.isCollapsed && selection.containsNode(live, true);
+}
 
 /**
  * Replaces the data, and keeps the focus, the scroll positions and the open details.
@@ -199,6 +273,8 @@ function replaceLive(live, fresh) {
     focused: item === document.activeElement,
   }));
   live.replaceChildren(...fresh.childNodes);
+  shownAt = new Date();
+  markStale("");
   const after = byKey(live);
   for (const { key, top, left, open, focused } of before) {
     const item = after.get(key);
@@ -212,37 +288,39 @@ function replaceLive(live, fresh) {
 
 /** Fetches the page again. If that fails, the last data stays, with a warning. */
 async function refresh() {
-  const [live, stale] = [element("#live", HTMLElement), element("#stale", HTMLElement)];
-  /** @type {string} */
-  let problem;
-  /** @param {string} text */
-  const show = (text) => {
-    stale.hidden = text === "";
-    stale.textContent = `This data is not current: ${text}`;
-  };
+  const live = element("#live", HTMLElement);
   // The CLI tries each controller for a while before it reports a failure.
-  const late = setTimeout(() => stale.hidden && show("the controllers have not responded yet."), LATE_MS);
+  const warn = () => element("#stale", HTMLElement).hidden && markStale("the controllers have not responded yet.");
+  const late = setTimeout(warn, LATE_MS);
   try {
     const response = await fetch(location.href).finally(() => clearTimeout(late));
     const page = new DOMParser().parseFromString(await response.text(), "text/html");
     const fresh = page.querySelector("#live");
-    problem = response.ok ? "" : ((page.querySelector("#failure") ?? page.body).textContent ?? "");
     if (live.querySelector("#failure")) {
       if (response.ok) location.reload();
-      return;
+    } else if (!response.ok || !fresh) {
+      markStale((page.querySelector("#failure") ?? page.body).textContent || "the response was empty.");
+    } else if (drag !== null || live.matches(":active")) {
+      // A notice would move the target of a click.
+      if (isOverdue()) markStale("updates are paused while you hold the pointer.");
+    } else if (hasSelection(live)) {
+      markStale("updates are paused while text is selected.");
+    } else {
+      replaceLive(live, fresh);
     }
-    const isBusy = drag !== null || live.matches(":active") || getSelection()?.isCollapsed === false;
-    if (response.ok && fresh && !isBusy) replaceLive(live, fresh);
   } catch {
-    problem = "`maille dashboard` is no longer running.";
+    markStale("the dashboard is no longer running.");
   }
-  show(problem);
 }
 
 /** @returns {Promise<never>} */
 async function refreshForever() {
   for (;;) {
-    await new Promise((resolve) => setTimeout(resolve, REFRESH_MS));
+    await new Promise((resolve) => {
+      setTimeout(resolve, REFRESH_MS);
+      document.onvisibilitychange = resolve;
+    });
+    if (isOverdue() && document.hidden) markStale("updates are paused while this tab is hidden.");
     if (!document.hidden) await refresh();
   }
 }
@@ -251,76 +329,83 @@ async function refreshForever() {
 
 /** @type {AbortController | null} */
 let tap = null;
-/** Whether the running tap has lost its controller, and so should be started again. */
-let isTapLost = false;
 
 /**
- * Shows one line of the tap's response: a table row, or a status message.
- * @param {string} line
+ * Shows the result of one poll: table rows, and a status message. Returns whether the tap goes on.
+ * @param {string} html
  */
-function showTapLine(line) {
-  const template = document.createElement("template");
-  template.innerHTML = line;
-  const parsed = template.content.firstElementChild;
+function showTapPoll(html) {
+  const result = new DOMParser().parseFromString(html, "text/html");
   const rows = element("#tap tbody", HTMLTableSectionElement);
+  const message = result.querySelector("body > p");
   // New rows would move the request that the user is pointing at or reading.
   const isPaused = rows.querySelector("tr:hover, details[open]") !== null;
-  if (!(parsed instanceof HTMLTableRowElement)) {
-    const message = parsed?.textContent ?? "";
-    isTapLost = parsed?.classList.contains("lost") ?? false;
-    element("#tap output", HTMLOutputElement).textContent = isPaused ? `${message} Paused while you read.` : message;
-  } else if (!isPaused) {
-    rows.prepend(parsed);
-    if (rows.rows.length > MAX_TAP_ROWS) rows.deleteRow(-1);
+  element("#tap output", HTMLElement).textContent = `${message?.textContent}${isPaused ? " Paused while you read." : ""}`;
+  if (!isPaused) rows.prepend(...[...result.querySelectorAll("tr")].reverse());
+  while (rows.rows.length > MAX_TAP_ROWS) rows.deleteRow(-1);
+  return !message?.classList.contains("ended");
+}
+
+/**
+ * Polls the tap that the URL describes, until it ends or is aborted.
+ * @param {AbortSignal} signal
+ */
+async function pollTap(signal) {
+  const url = `tap${location.search}&id=${crypto.randomUUID()}`;
+  for (;;) {
+    const response = await fetch(url, { method: "POST", signal });
+    const text = await response.text();
+    if (response.status === 502) {
+      element("#tap output", HTMLElement).textContent = `${text}. Retrying.`;
+      await new Promise((resolve) => setTimeout(resolve, RECONNECT_MS));
+    } else if (!response.ok) {
+      throw new Error(text);
+    } else if (!showTapPoll(text)) {
+      return;
+    }
   }
 }
 
 /**
- * Streams the tap that the URL describes, until it ends or is aborted.
- * @param {AbortSignal} signal
+ * Shows whether a tap runs, and stores it in the URL and in the links to other views of this page.
+ * @param {AbortController | null} running
  */
-async function streamTap(signal) {
-  const response = await fetch(`tap${location.search}`, { method: "POST", signal });
-  if (isTapLost && response.status === 502) return;
-  if (!response.ok || !response.body) throw new Error(await response.text());
-  isTapLost = false;
-  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-  let pending = "";
-  for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
-    const lines = (pending + chunk.value).split("\n");
-    pending = lines.pop() ?? "";
-    lines.forEach(showTapLine);
+function setTap(running) {
+  tap = running;
+  element("#tap .primary", HTMLElement).textContent = running ? "Apply" : "Start";
+  element("#tap .stop", HTMLElement).hidden = !running;
+  const values = new FormData(element("#tap form", HTMLFormElement));
+  if (running) values.set("tap", "on");
+  /** @param {string} href */
+  const withTap = (href) => {
+    const url = new URL(href);
+    for (const name of TAP_PARAMETERS) {
+      const value = values.get(name);
+      if (value) url.searchParams.set(name, String(value));
+      else url.searchParams.delete(name);
+    }
+    return url.href;
+  };
+  history.replaceState(null, "", withTap(location.href));
+  for (const link of document.querySelectorAll(".windows a, .toolbar a.badge")) {
+    if (link instanceof HTMLAnchorElement) link.href = withTap(link.href);
   }
 }
 
-/** Starts the tap with the form's filters, or stops the running one. */
-async function toggleTap() {
-  const [button, status] = [element("#tap button", HTMLElement), element("#tap output", HTMLElement)];
-  const url = new URL(location.href);
-  for (const [name, value] of new FormData(element("#tap form", HTMLFormElement))) {
-    if (value) url.searchParams.set(name, String(value));
-    else url.searchParams.delete(name);
-  }
-  if (tap) url.searchParams.delete("tap");
-  else url.searchParams.set("tap", "on");
-  history.replaceState(null, "", url);
-  if (tap) return tap.abort();
-  tap = new AbortController();
+/** Starts the tap with the form's filters, in place of a running one. */
+async function startTap() {
+  const status = element("#tap output", HTMLElement);
+  const own = new AbortController();
+  tap?.abort();
+  setTap(own);
   element("#tap tbody", HTMLElement).replaceChildren();
-  button.textContent = "Stop";
-  status.textContent = "Waiting for the sidecars. Only native sidecars can be tapped.";
+  status.textContent = "Waiting for the sidecars.";
   try {
-    isTapLost = false;
-    await streamTap(tap.signal);
-    while (isTapLost) {
-      await new Promise((resolve) => setTimeout(resolve, RECONNECT_MS));
-      await streamTap(tap.signal);
-    }
+    await pollTap(own.signal);
   } catch (error) {
-    status.textContent = tap.signal.aborted || !(error instanceof Error) ? "Stopped." : error.message;
+    if (tap === own) status.textContent = own.signal.aborted || !(error instanceof Error) ? "Stopped." : error.message;
   }
-  tap = null;
-  button.textContent = "Start";
+  if (tap === own) setTap(null);
 }
 
 setTheme(localStorage.getItem("theme"));
@@ -331,8 +416,9 @@ addEventListener("DOMContentLoaded", () => {
   const form = document.querySelector("#tap form");
   form?.addEventListener("submit", (event) => {
     event.preventDefault();
-    void toggleTap();
+    void startTap();
   });
-  if (form && new URLSearchParams(location.search).has("tap")) void toggleTap();
+  form?.querySelector(".stop")?.addEventListener("click", () => tap?.abort());
+  if (form && new URLSearchParams(location.search).has("tap")) void startTap();
   void refreshForever();
 });

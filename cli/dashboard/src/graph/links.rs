@@ -14,7 +14,7 @@ use crate::location::Location;
 
 const LABEL_HEIGHT: f64 = 20.0;
 /// The space that the padlock of mTLS takes in a label.
-const LOCK_WIDTH: f64 = 11.0;
+const LOCK_WIDTH: f64 = 13.0;
 
 struct PlacedLink<'a> {
     ends: &'a (PartyView, PartyView),
@@ -93,7 +93,7 @@ fn place<'a>(
     let lock = if link.is_secure() { LOCK_WIDTH } else { 0.0 };
     Some(PlacedLink {
         wire: Wire::new(layout, ends, end)?,
-        width: 14.0 + lock + 6.9 * label.chars().count() as f64,
+        width: 14.0 + lock + 7.5 * label.chars().count() as f64,
         ends,
         link,
         health,

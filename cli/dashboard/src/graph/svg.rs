@@ -14,15 +14,9 @@ use crate::location::Location;
 const MAX_NAME_CHARS: usize = 18;
 /// With more links, only those with a problem have a label until the pointer is on them.
 const MAX_LABELLED_LINKS: usize = 24;
-/// A small graph is centred in this area, instead of being magnified.
-const MIN_SIZE: Point = (1_000.0, 440.0);
 
 pub(crate) fn render(location: &Location, topology: &Topology, layout: &Layout) -> Html {
-    let (width, height) = (layout.size.0.max(MIN_SIZE.0), layout.size.1.max(MIN_SIZE.1));
-    let (x, y) = (
-        (layout.size.0 - width) / 2.0,
-        (layout.size.1 - height) / 2.0,
-    );
+    let ((x, y), (width, height)) = layout.bounds();
     let is_used = |namespace: &String| topology.nodes.keys().any(|it| it.namespace == *namespace);
     let links = links::draw(location, topology, layout);
     html! {
@@ -30,8 +24,8 @@ pub(crate) fn render(location: &Location, topology: &Topology, layout: &Layout) 
             role="group" aria-label="Traffic graph" {
             @for (namespace, ((x, y), (width, height))) in layout.boxes.iter().filter(|(it, _)| is_used(it)) {
                 g .namespace {
-                    rect x=(x - width / 2.0 + 36.0) y=(y - height / 2.0) width=(width - 72.0) height=(height) rx="14" {}
-                    text x=(x - width / 2.0 + 46.0) y=(y - height / 2.0 + 4.0) { (namespace) }
+                    rect x=(x - width / 2.0) y=(y - height / 2.0) width=(width) height=(height) rx="14" {}
+                    text x=(x - width / 2.0 + 14.0) y=(y - height / 2.0 + 4.0) { (namespace) }
                 }
             }
             @for [line, _] in &links { (line) }
@@ -51,12 +45,13 @@ fn draw_node(location: &Location, party: &PartyView, node: &Node, (x, y): Point)
         one_line(&format!("{prefix}{}", party.label())),
     );
     let is_client_only = Health::of(&node.inbound) == Health::Idle;
-    let health = if node.is_unmeshed && is_client_only {
+    let health = if node.is_unmeshed && is_client_only && !node.is_down {
         Health::Idle
     } else {
         health
     };
     let detail = match &*party.kind {
+        _ if node.is_down => "outage".to_owned(),
         PartyView::NAMESPACE => {
             let has_problem = |it: &&Figures| Health::of(it) >= Health::Degraded;
             match node.members.values().filter(has_problem).count() {
@@ -67,7 +62,7 @@ fn draw_node(location: &Location, party: &PartyView, node: &Node, (x, y): Point)
         _ if is_client_only && node.is_unmeshed => "no sidecar".to_owned(),
         _ if is_client_only => format!("sends {}", volume(&node.outbound)),
         _ => match diagnose(&node.inbound) {
-            (Health::Degraded | Health::Failing, Some(problem)) => {
+            (_, Some(problem)) => {
                 format!("{} · {problem}", volume(&node.inbound))
             }
             _ => volume(&node.inbound),

@@ -6,6 +6,7 @@ use cli_core::traffic::{Figures, PartyView, Security};
 
 use crate::calls::Call;
 use crate::health::Health;
+use crate::outages::Outage;
 
 /// With more nodes, the namespaces that are not selected become one node each.
 const MAX_EXPANDED_NODES: usize = 30;
@@ -13,6 +14,16 @@ const MAX_EXPANDED_NODES: usize = 30;
 const MAX_NODES: usize = 48;
 /// Likewise for links. The layout's cost grows faster than their number.
 const MAX_LINKS: usize = 160;
+
+/// The choices that decide which nodes the traffic passes.
+#[derive(Debug, Default)]
+pub(crate) struct GraphView<'a> {
+    /// The namespace that stays expanded, if any.
+    pub(crate) namespace: &'a str,
+    /// Otherwise a Service has a node only if it splits its traffic.
+    pub(crate) has_all_services: bool,
+    pub(crate) outages: Vec<&'a Outage>,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Topology {
@@ -29,6 +40,8 @@ pub(super) struct Node {
     /// The workloads that a namespace's node stands for, with their inbound traffic.
     pub(super) members: BTreeMap<PartyView, Figures>,
     pub(super) is_unmeshed: bool,
+    /// Whether it, or one of its members, has an outage.
+    pub(super) is_down: bool,
     /// The Service of its requests that reached no server. Its page has those too.
     pub(super) service: Option<PartyView>,
 }
@@ -49,30 +62,63 @@ struct Hop<'a> {
 }
 
 impl Node {
-    /// Returns the health of the worst member. Denials are marked on links, since the server that
-    /// denies is working as intended.
+    /// Returns the health of the worst member.
     pub(super) fn health(&self) -> Health {
-        match self.members.values().map(Health::of).max() {
-            Some(health @ (Health::Degraded | Health::Failing)) => health,
-            _ => Health::Healthy,
+        if self.is_down {
+            return Health::Failing;
         }
+        let members = self.members.values().map(Health::of);
+        members.fold(Health::Healthy, Health::max)
     }
 }
 
 impl Topology {
-    /// Builds the graph of `calls`. `selected` is the namespace that stays expanded, if any. A
-    /// Service has a node if it splits its traffic, or with `has_all_services`.
-    pub(crate) fn new(calls: &[Call], selected: &str, has_all_services: bool) -> Self {
-        let collapses = needs_collapsing(calls, has_all_services);
-        let is_collapsed = |namespace: &str| collapses && namespace != selected;
+    /// Builds the graph of the calls that are shown. Its figures are those of all calls.
+    pub(crate) fn new(
+        calls: &[Call],
+        is_shown: impl Fn(&Call) -> bool,
+        view: &GraphView<'_>,
+    ) -> Self {
+        let collapses = needs_collapsing(calls.iter().filter(|call| is_shown(call)), view);
+        let is_collapsed = |namespace: &str| collapses && namespace != view.namespace;
         let mut topology = Self::default();
+        let mut shown = BTreeSet::new();
         for call in calls {
-            for hop in hops(call, has_all_services, is_collapsed) {
+            let is_shown = is_shown(call);
+            for hop in hops(call, view, is_collapsed) {
+                if is_shown {
+                    shown.insert((hop.nodes[0].clone(), hop.nodes[1].clone()));
+                }
                 topology.add(call, hop);
             }
         }
+        let ends: BTreeSet<_> = shown.iter().flat_map(|(from, to)| [from, to]).collect();
+        topology.nodes.retain(|party, _| ends.contains(party));
+        topology.links.retain(|ends, _| shown.contains(ends));
+        for outage in &view.outages {
+            topology.add_outage(outage, calls, is_collapsed);
+        }
         topology.truncate();
         topology
+    }
+
+    /// Marks the nodes of an outage. A Service without a node is drawn as its server, and anything
+    /// without traffic gets a node without links.
+    fn add_outage(&mut self, outage: &Outage, calls: &[Call], is_collapsed: impl Fn(&str) -> bool) {
+        let subject = &outage.subject;
+        let is_bypassed = |call: &&Call| {
+            call.service.as_ref() == Some(subject) && !self.nodes.contains_key(subject)
+        };
+        let servers = calls.iter().filter(is_bypassed).map(|call| &call.server);
+        let parties = outage.parties().chain(servers);
+        let nodes = parties.map(|party| node_of(party, &is_collapsed));
+        let mut nodes: Vec<_> = nodes.filter(|it| self.nodes.contains_key(it)).collect();
+        if nodes.is_empty() {
+            nodes.push(node_of(subject, &is_collapsed));
+        }
+        for node in nodes {
+            self.nodes.entry(node).or_default().is_down = true;
+        }
     }
 
     /// Adds a call to one link of its path.
@@ -99,10 +145,7 @@ impl Topology {
             let link = self.links.entry((from, to)).or_default();
             link.figures.add(&call.figures);
             link.is_mtls |= call.security == Security::Mtls;
-            link.is_plaintext |= matches!(
-                call.security,
-                Security::Plaintext | Security::UnmeshedServer
-            );
+            link.is_plaintext |= call.security.is_plaintext();
         }
     }
 
@@ -116,8 +159,8 @@ impl Topology {
                 (*worst, *degree) = (Health::of(&link.figures).max(*worst), *degree + 1);
             }
         }
-        keep_highest(&mut self.nodes, MAX_NODES, |party, _| {
-            importance.get(party).copied()
+        keep_highest(&mut self.nodes, MAX_NODES, |party, node| {
+            (node.is_down, importance.get(party).copied())
         });
         self.links
             .retain(|(from, to), _| self.nodes.contains_key(from) && self.nodes.contains_key(to));
@@ -125,6 +168,10 @@ impl Topology {
             (Health::of(&link.figures), link.is_plaintext)
         });
         self.omitted = (nodes - self.nodes.len(), links - self.links.len());
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.nodes.is_empty()
     }
 
     pub(crate) fn is_collapsed(&self) -> bool {
@@ -135,10 +182,10 @@ impl Topology {
 }
 
 /// Returns whether the whole graph has too many nodes, in several namespaces.
-fn needs_collapsing(calls: &[Call], has_all_services: bool) -> bool {
+fn needs_collapsing<'a>(calls: impl Iterator<Item = &'a Call>, view: &GraphView<'_>) -> bool {
     let (mut nodes, mut namespaces) = (BTreeSet::new(), BTreeSet::new());
     for call in calls {
-        let hops = hops(call, has_all_services, |_| false);
+        let hops = hops(call, view, |_| false);
         for node in hops.into_iter().flat_map(|hop| hop.nodes) {
             if !node.namespace.is_empty() {
                 namespaces.insert(node.namespace.clone());
@@ -152,16 +199,25 @@ fn needs_collapsing(calls: &[Call], has_all_services: bool) -> bool {
     false
 }
 
-fn hops(call: &Call, has_all_services: bool, is_collapsed: impl Fn(&str) -> bool) -> Vec<Hop<'_>> {
-    let node_of = |party: &PartyView| match &*party.namespace {
+/// Returns the node that stands for a party.
+fn node_of(party: &PartyView, is_collapsed: impl Fn(&str) -> bool) -> PartyView {
+    match &*party.namespace {
         "" if party.kind == PartyView::ADDRESS => PartyView::new(PartyView::ADDRESS, "", ""),
         name if !name.is_empty() && is_collapsed(name) => {
             PartyView::new(PartyView::NAMESPACE, name, "")
         }
         _ => party.clone(),
+    }
+}
+
+fn hops<'a>(
+    call: &'a Call,
+    view: &GraphView<'_>,
+    is_collapsed: impl Fn(&str) -> bool,
+) -> Vec<Hop<'a>> {
+    let has_node = |service: &&PartyView| {
+        (call.is_split || view.has_all_services) && !is_collapsed(&service.namespace)
     };
-    let has_node =
-        |it: &&PartyView| (call.is_split || has_all_services) && !is_collapsed(&it.namespace);
     let service = call.service.as_ref().filter(has_node);
     let mut path = vec![&call.client];
     path.extend(service.filter(|service| **service != call.server));
@@ -170,7 +226,7 @@ fn hops(call: &Call, has_all_services: bool, is_collapsed: impl Fn(&str) -> bool
     let mut hops = Vec::new();
     for ends in path.windows(2) {
         let parties = [ends[0], ends[1]];
-        let [from, mut to] = parties.map(node_of);
+        let [from, mut to] = parties.map(|party| node_of(party, &is_collapsed));
         // Separate nodes for clients and servers outside the mesh avoid a cycle through it.
         if to.kind == PartyView::ADDRESS {
             "(external servers)".clone_into(&mut to.name);
@@ -215,7 +271,10 @@ pub(super) mod tests {
                 service: None,
                 is_split: false,
                 has_unsent: false,
-                names: BTreeSet::new(),
+                client_identity: String::new(),
+                services: BTreeSet::new(),
+                routes: BTreeSet::new(),
+                denying_policies: BTreeSet::new(),
                 figures,
             }
         };
@@ -225,7 +284,11 @@ pub(super) mod tests {
     #[test]
     fn a_large_graph_is_reduced_without_hiding_a_failure() {
         let check = |count, per_namespace, selected, expected: (usize, usize)| {
-            let topology = Topology::new(&chain(count, per_namespace), selected, false);
+            let view = GraphView {
+                namespace: selected,
+                ..GraphView::default()
+            };
+            let topology = Topology::new(&chain(count, per_namespace), |_| true, &view);
             assert_eq!((topology.nodes.len(), topology.omitted.0), expected);
             let failing = topology
                 .nodes

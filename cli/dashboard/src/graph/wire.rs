@@ -2,15 +2,15 @@
 
 use cli_core::traffic::PartyView;
 
-use super::layout::{Layout, NODE_HEIGHT, NODE_WIDTH, Point};
+use super::layout::{Flow, Layout, NODE_HEIGHT, NODE_WIDTH, Point};
 
 /// The length of an arrowhead.
 const ARROW: f64 = 9.0;
 /// How far a link in a ring bends, relative to its length. Opposite links then do not overlap.
 const BEND: f64 = 0.07;
 
-/// The length of the straight part of a link that carries its label.
-const RUN: f64 = 128.0;
+/// The width and the height that the straight part of a link has for its label.
+const RUN: Point = (136.0, 28.0);
 /// The points that stand for a curve when labels are placed.
 const SAMPLES: u32 = 12;
 
@@ -39,11 +39,12 @@ impl Wire {
         label: LabelEnd,
     ) -> Option<Self> {
         let (from, to) = (*layout.nodes.get(&ends.0)?, *layout.nodes.get(&ends.1)?);
-        if layout.is_ring {
+        let Some(flow) = layout.flow else {
             return Some(Self::direct(from, to));
-        }
+        };
         // A link that is newer than the layout has no route.
         Some(Self::layered(
+            flow,
             from,
             layout.routes.get(ends).map_or(&[], Vec::as_slice),
             to,
@@ -51,14 +52,16 @@ impl Wire {
         ))
     }
 
-    /// Runs horizontally through each layer, and changes height only between layers.
-    fn layered(from: Point, crossings: &[Point], to: Point, label: LabelEnd) -> Self {
+    /// Runs straight through each layer, and bends only between layers.
+    fn layered(flow: Flow, from: Point, crossings: &[Point], to: Point, label: LabelEnd) -> Self {
+        // The corners are computed as if the flow were to the right.
+        let [from, to] = [from, to].map(|point| flow.transpose(point));
         let sign = (to.0 - from.0).signum();
-        let side = sign * NODE_WIDTH / 2.0;
+        let side = sign * flow.transpose((NODE_WIDTH, NODE_HEIGHT)).0 / 2.0;
         let (start, end) = ((from.0 + side, from.1), (to.0 - side - sign * ARROW, to.1));
         // A link that crosses a layer has room for its label there.
         let run = if crossings.is_empty() {
-            sign * RUN
+            sign * flow.transpose(RUN).0
         } else {
             0.0
         };
@@ -74,19 +77,24 @@ impl Wire {
         corners.extend(
             crossings
                 .iter()
-                .flat_map(|&(x, y)| [(x - side, y), (x + side, y)]),
+                .map(|point| flow.transpose(*point))
+                .flat_map(|(x, y)| [(x - side, y), (x + side, y)]),
         );
         corners.extend([last, end]);
-        let (mut path, mut points) = (format!("M{:.0} {:.0}", start.0, start.1), Vec::new());
+        let text = |(x, y): Point| format!("{x:.0} {y:.0}");
+        let mut path = format!("M{}", text(flow.transpose(start)));
+        let mut points = Vec::new();
         for pair in corners.windows(2) {
             let (a, b, x) = (pair[0], pair[1], pair[0].0.midpoint(pair[1].0));
-            path += &format!("C{x:.0} {:.0} {x:.0} {:.0} {:.0} {:.0}", a.1, b.1, b.0, b.1);
-            points.extend(samples([a, (x, a.1), (x, b.1), b]));
+            let curve = [a, (x, a.1), (x, b.1), b].map(|point| flow.transpose(point));
+            path += &format!("C{} {} {}", text(curve[1]), text(curve[2]), text(curve[3]));
+            points.extend(samples(curve));
         }
+        let (dx, dy) = flow.transpose((sign, 0.0));
         Self {
             path,
-            arrow: (end, 90.0 - 90.0 * sign),
-            label: crossings.last().copied().unwrap_or(middle),
+            arrow: (flow.transpose(end), dy.atan2(dx).to_degrees()),
+            label: crossings.last().copied().unwrap_or(flow.transpose(middle)),
             points,
         }
     }

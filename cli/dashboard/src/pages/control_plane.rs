@@ -11,11 +11,15 @@ use maud::{Html, html};
 use tonic::{Response, Status};
 use xds_api::maille::v1::{self as api, RootPhase};
 
+use super::members::Members;
 use crate::frame::Content;
 use crate::health::Health;
 use crate::location::Location;
 use crate::source::Source;
 use crate::widgets::{self};
+
+/// Longer than an election, so that one is not reported as a lost quorum.
+const QUORUM_TIMEOUT_MILLIS: u32 = 2_000;
 
 pub(crate) async fn control_plane(location: &Location, source: &Source) -> Outcome<Content> {
     let fetch = async |client: Client| {
@@ -23,7 +27,9 @@ pub(crate) async fn control_plane(location: &Location, source: &Source) -> Outco
         let (proxies, authority, health) = join!(
             a.proxies(api::ProxiesRequest::default()),
             b.authority(api::AuthorityRequest {}),
-            c.health(api::HealthRequest::default()),
+            c.health(api::HealthRequest {
+                quorum_timeout_millis: QUORUM_TIMEOUT_MILLIS
+            }),
         );
         Ok((
             proxies?.into_inner(),
@@ -31,20 +37,28 @@ pub(crate) async fn control_plane(location: &Location, source: &Source) -> Outco
             health.map(Response::into_inner),
         ))
     };
-    let (proxies, authority, health) = source
-        .call("cannot read the control plane's state", fetch)
-        .await?;
-    let members = source.cluster().members().await;
-    let peerings = super::peerings::fetch(source).await;
+    let cluster = source.cluster();
+    let (state, members, peerings) = join!(
+        source.call("cannot read the control plane's state", fetch),
+        cluster.members(),
+        super::peerings::fetch(source),
+    );
+    let (proxies, authority, health) = state?;
+    let has_quorum = health.as_ref().ok().map(|health| health.has_quorum);
+    let members = members.map(|it| Members::new(it, has_quorum, &proxies.silent_controllers));
     let status = health.map(|health| health.status.unwrap_or_default());
     let lagging: Vec<&api::Proxy> = proxies.proxies.iter().filter(|it| is_lagging(it)).collect();
     let live = html! {
+        @if has_quorum == Some(false) {
+            p .note.failing { "The controllers have no quorum. Traffic continues, but nothing can change until most voters are reachable." }
+        }
         div .tiles {
+            @if let Ok(members) = &members { (members.leader_tile()) }
             @if let Ok(status) = &status { (status_tiles(status)) }
             (widgets::tile("Proxies", &proxies.proxies.len().to_string(), Health::Idle))
             (widgets::tile("Lagging", &lagging.len().to_string(), if lagging.is_empty() { Health::Healthy } else { Health::Degraded }))
         }
-        (section("Controllers", &members, controllers))
+        (section("Controllers", &members, Members::table))
         (section("Peered meshes", &peerings, |it| super::peerings::table(it)))
         (lagging_proxies(location, &lagging))
         (section("Certificates", &authority, |it| certificates(it, &proxies.proxies)))
@@ -70,35 +84,10 @@ fn section<T>(title: &str, data: &Result<T, Status>, render: impl FnOnce(&T) -> 
 fn status_tiles(status: &api::StatusResponse) -> Html {
     let index = status.state.as_ref().map_or(0, |state| state.index);
     html! {
-        @if status.leader.is_empty() { (widgets::tile("Leader", "none", Health::Failing)) }
-        @else { (widgets::tile("Leader", &status.leader, Health::Healthy)) }
         (widgets::tile("Term", &status.term.to_string(), Health::Idle))
         (widgets::tile("Mesh index", &index.to_string(), Health::Idle))
         (widgets::tile("Feature level", &status.feature_level.to_string(), Health::Idle))
     }
-}
-
-fn controllers(response: &api::MembersResponse) -> Html {
-    let cells = response.members.iter().map(|member| {
-        let health = if member.reachable { Health::Healthy } else { Health::Failing };
-        html! {
-            td { (health.dot()) " " (member.name) }
-            td { @if member.leader { (Health::Healthy.badge("leader")) } @else if member.voter { "voter" } @else { "learner" } }
-            td { @if member.reachable { "reachable" } @else { (health.badge("unreachable")) } }
-            td .muted { (member.peer_address) }
-            td .muted { (member.version) }
-            td .number { (member.lag) }
-        }
-    });
-    let headings = [
-        "Name",
-        "Role",
-        "State",
-        "Peer address",
-        "Version",
-        "#Lag (entries)",
-    ];
-    widgets::table("Controllers", headings, cells, "There are no members.")
 }
 
 fn is_lagging(proxy: &api::Proxy) -> bool {

@@ -3,18 +3,20 @@
 use cli_core::cluster::Client;
 use cli_core::failure::Outcome;
 use cli_core::printer::pluralize;
-use cli_core::traffic::{self, Security, is_meshed};
-use futures_util::try_join;
+use cli_core::traffic::{self, is_meshed};
+use futures_util::{FutureExt, try_join};
 use maud::{Html, html};
-use xds_api::maille::v1::{TrafficRequest, WorkloadsResponse};
+use tonic::Status;
+use xds_api::maille::v1::{TrafficRequest, TrafficResponse, WorkloadsResponse};
 
-use super::{attention, in_namespace, inventory, query};
+use super::{attention, filter, in_namespace, inventory, query};
 use crate::calls::{self, Call};
 use crate::changes::LOOKBACK_SECONDS;
 use crate::frame::{self, Content};
-use crate::graph::{self, LayoutCache, Topology};
+use crate::graph::{self, GraphView, LayoutCache, Topology};
 use crate::health::Health;
 use crate::location::{Location, Page};
+use crate::outages::Outages;
 use crate::source::Source;
 use crate::{chart, widgets};
 
@@ -29,45 +31,69 @@ pub(crate) async fn graph(
         changes_seconds: chart::timeline_request(window_seconds).changes_seconds + LOOKBACK_SECONDS,
         ..calls::calls_request(window_seconds)
     };
-    let fetch =
-        async |client: Client| try_join!(query(&client, request.clone()), inventory(&client, None));
-    let (response, inventory) = source.call("cannot read the traffic", fetch).await?;
-    let mut calls = calls::calls(&response.rows);
-    let has_traffic = !calls.is_empty();
-    calls.retain(|call| is_selected(location, call));
-    let live = if !has_traffic {
-        no_traffic(location, &inventory)
-    } else if calls.is_empty() {
-        let all = location.clone().with("show", "").with("find", "");
-        widgets::empty_state(
-            "No traffic matches the filters",
-            &html! { a href=(all.href()) { "Show all traffic" } },
-        )
-    } else {
-        let topology = Topology::new(
-            &calls,
-            location.namespace(),
-            location.get("services") == "all",
-        );
-        let view = location.clone().with("window", "").href();
-        let layout = layouts.get(&view, &topology).await?;
+    let fetch = async |client: Client| {
+        let outages = Outages::fetch(&client, location.namespace()).map(Ok);
+        try_join!(calls(&client, &request), inventory(&client, None), outages)
+    };
+    let ((calls, response), inventory, mut outages) =
+        source.call("cannot read the traffic", fetch).await?;
+    outages.add_proxies(&inventory.workloads);
+    // The inventory lacks a proxy that has left.
+    for call in &calls {
+        outages.add_proxy(&call.client, &call.client_identity);
+    }
+
+    let down = outages.list.iter();
+    let view = GraphView {
+        namespace: location.namespace(),
+        has_all_services: location.get("services") == "all",
+        outages: down
+            .filter(|it| filter::shows_outage(location, it))
+            .collect(),
+    };
+    let topology = Topology::new(&calls, |call| filter::shows_call(location, call), &view);
+    let canvas = if !topology.is_empty() {
+        let key = location.clone().with("window", "").href();
+        let layout = layouts.get(&key, &topology).await?;
         html! {
-            div .tiles { (widgets::tiles(&widgets::total(calls.iter().map(|call| &call.figures)))) }
-            div .overview {
-                section .card.canvas aria-label="Graph" {
-                    (graph::render(location, &topology, &layout))
-                    (controls())
-                    (legend(location, &topology))
-                }
-                (attention::render(location, &calls, &response))
+            section .card.canvas aria-label="Graph" {
+                (graph::render(location, &topology, &layout))
+                (controls())
+                (legend(location, &topology))
             }
         }
+    } else if calls.is_empty() {
+        no_traffic(location, &inventory)
+    } else {
+        widgets::empty_state(
+            "No traffic matches the filters",
+            &html! { a href=(filter::cleared(location).href()) { "Show all traffic" } },
+        )
+    };
+    let total = widgets::total(calls.iter().map(|call| &call.figures));
+    let live = html! {
+        div .tiles { (widgets::tiles(&total, outages.availability())) }
+        div .overview { (canvas) (attention::render(location, &calls, &outages, &response)) }
     };
     let toolbar = html! { h1 { "Traffic" } (frame::namespaces(location, &inventory)) (filters(location)) (frame::windows(location)) };
     Ok(Content {
         notes: traffic::notes(&response),
         ..Content::new("Traffic", toolbar, live)
     })
+}
+
+/// Queries the calls, and the policies that deny any of them.
+async fn calls(
+    client: &Client,
+    request: &TrafficRequest,
+) -> Result<(Vec<Call>, TrafficResponse), Status> {
+    let response = query(client, request.clone()).await?;
+    let mut calls = calls::calls(&response.rows);
+    if calls.iter().any(Call::has_denials) {
+        let denials = query(client, calls::denials_request(request.clone())).await?;
+        calls::add_denying_policies(&mut calls, &denials.rows);
+    }
+    Ok((calls, response))
 }
 
 fn filters(location: &Location) -> Html {
@@ -80,26 +106,6 @@ fn filters(location: &Location) -> Html {
         (frame::choice(location, "Traffic to show", "show", &[("", "All"), ("problems", "Problems"), ("plaintext", "Plaintext")]))
         (frame::choice(location, "Service nodes", "services", &[("", "Splits"), ("all", "All Services")]))
     }
-}
-
-/// Returns whether a call passes the filters. One of the words must be in one of its names.
-fn is_selected(location: &Location, call: &Call) -> bool {
-    let parties = [&call.client, &call.server]
-        .into_iter()
-        .chain(&call.service);
-    let mut names = parties.map(|it| format!("{}/{}", it.namespace, it.label()));
-    let find = location.get("find").to_lowercase();
-    let is_found = find.is_empty()
-        || names.any(|name| find.split_whitespace().any(|word| name.contains(word)));
-    is_found
-        && match location.get("show") {
-            "problems" => attention::has_problem(call),
-            "plaintext" => matches!(
-                call.security,
-                Security::Plaintext | Security::UnmeshedServer
-            ),
-            _ => true,
-        }
 }
 
 fn no_traffic(location: &Location, inventory: &WorkloadsResponse) -> Html {
@@ -129,6 +135,7 @@ fn no_traffic(location: &Location, inventory: &WorkloadsResponse) -> Html {
 
 fn controls() -> Html {
     html! {
+        p .note.degraded.cropped { "Some nodes are out of view: drag the graph, or press 0." }
         div .zoom {
             @for (action, label, sign) in [("in", "Zoom in", "+"), ("out", "Zoom out", "−"), ("fit", "Fit the graph", "⤢")] {
                 button type="button" data-zoom=(action) data-key=(action) aria-label=(label) title=(label) { (sign) }

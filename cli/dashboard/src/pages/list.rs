@@ -4,8 +4,9 @@ use std::cmp::Reverse;
 
 use cli_core::cluster::Client;
 use cli_core::failure::Outcome;
+use cli_core::printer::pluralize;
 use cli_core::traffic::{self, PartyView, ResourceRow};
-use futures_util::try_join;
+use futures_util::{FutureExt, try_join};
 use maud::{Html, html};
 use xds_api::maille::v1::TrafficRequest;
 use xds_api::maille::v1::traffic_request::{Dimension, Granularity, Perspective};
@@ -14,6 +15,7 @@ use super::{in_namespace, inventory, query};
 use crate::frame::{self, Content};
 use crate::health::Health;
 use crate::location::Location;
+use crate::outages::Outages;
 use crate::source::Source;
 use crate::widgets::{self, FIGURES};
 
@@ -38,11 +40,14 @@ pub(crate) async fn list(location: &Location, source: &Source) -> Outcome<Conten
         try_join!(
             query(&client, by_service.clone()),
             query(&client, by_owner.clone()),
-            inventory(&client, None)
+            inventory(&client, None),
+            Outages::fetch(&client, location.namespace()).map(Ok),
         )
     };
-    let (by_service, by_owner, inventory) = source.call("cannot read the traffic", fetch).await?;
+    let (by_service, by_owner, inventory, mut outages) =
+        source.call("cannot read the traffic", fetch).await?;
     let pods = &inventory.workloads;
+    outages.add_proxies(pods);
     let services = traffic::resource_rows(
         &by_service.rows,
         traffic::services_of_flow,
@@ -61,8 +66,11 @@ pub(crate) async fn list(location: &Location, source: &Source) -> Outcome<Conten
         search => format!("Results for “{search}”"),
     };
     let toolbar = html! { h1 { (title) } (frame::namespaces(location, &inventory)) (frame::windows(location)) };
-    let live =
-        html! { (table(location, "Services", services)) (table(location, "Workloads", workloads)) };
+    let live = html! {
+        (outages.notes(location))
+        (table(location, "Services", services, &outages))
+        (table(location, "Workloads", workloads, &outages))
+    };
     Ok(Content {
         notes: traffic::notes(&by_owner),
         ..Content::new(&title, toolbar, live)
@@ -70,18 +78,28 @@ pub(crate) async fn list(location: &Location, source: &Source) -> Outcome<Conten
 }
 
 /// Renders the rows that match the namespace and the search, those with problems first.
-fn table(location: &Location, title: &str, mut rows: Vec<ResourceRow>) -> Html {
+fn table(location: &Location, title: &str, mut rows: Vec<ResourceRow>, outages: &Outages) -> Html {
+    let health = |row: &ResourceRow| {
+        if outages.includes(&row.resource) {
+            Health::Failing
+        } else {
+            Health::of(&row.figures)
+        }
+    };
     let search = location.get("q").to_lowercase();
     rows.retain(|ResourceRow { resource, .. }| {
-        let name = format!("{}/{}", resource.namespace, resource.name);
-        !resource.namespace.is_empty()
-            && ["", &resource.namespace].contains(&location.namespace())
-            && search.split_whitespace().all(|word| name.contains(word))
+        !resource.namespace.is_empty() && ["", &resource.namespace].contains(&location.namespace())
     });
-    rows.sort_by_key(|row| Reverse(Health::of(&row.figures).max(Health::Healthy)));
+    let (mut rows, hidden): (Vec<_>, Vec<_>) = rows.into_iter().partition(|row| {
+        let mut words = search.split_whitespace();
+        words.all(|word| widgets::has_word(&row.resource, word))
+    });
+    let hidden = hidden.iter().filter(|row| health(row) > Health::Healthy);
+    let hidden = hidden.count();
+    rows.sort_by_cached_key(|row| Reverse(health(row).max(Health::Healthy)));
     let cells = rows.iter().map(|row| {
         html! {
-            td { (Health::of(&row.figures).dot()) " " (widgets::party(location, &row.resource)) }
+            td { (health(row).dot()) " " (widgets::party(location, &row.resource)) }
             td .muted { (row.resource.kind) }
             td .number { (row.meshed()) }
             (widgets::figure_cells(&row.figures, location.page_of(&row.resource).as_ref()))
@@ -92,10 +110,14 @@ fn table(location: &Location, title: &str, mut rows: Vec<ResourceRow>) -> Html {
     } else {
         "No name matches the search."
     };
-    widgets::table(
-        title,
-        ["Name", "Kind", "#Meshed"].into_iter().chain(FIGURES),
-        cells,
-        empty,
-    )
+    let headings = ["Name", "Kind", "#Meshed"].into_iter().chain(FIGURES);
+    html! {
+        @if hidden > 0 {
+            p .note.degraded {
+                "The search hides " (pluralize(hidden, "problem", "problems")) " among the " (title) ". "
+                a href=(location.clone().with("q", "").href()) { "Show all" }
+            }
+        }
+        (widgets::table(title, headings, cells, empty))
+    }
 }

@@ -15,6 +15,8 @@ use crate::widgets;
 pub(super) async fn fetch(source: &Source) -> Result<Vec<Value>, Status> {
     let request = api::GetRequest {
         kind: "Peering".to_owned(),
+        // Any other read would wait for a quorum, whose loss this page must show.
+        consistency: api::Consistency::Stale.into(),
         ..Default::default()
     };
     let get = async |mut client: Client| client.get(request.clone()).await;

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use cli_core::cluster::Client;
 use cli_core::failure::{Exit, Failure, Outcome};
 use cli_core::traffic::{self, PartyView};
+use futures_util::{FutureExt, try_join};
 use maud::html;
 use xds_api::maille::v1::MeshEvent;
 
@@ -19,6 +20,7 @@ use crate::chart::{self, Timeline};
 use crate::frame::{self, Content};
 use crate::health::Health;
 use crate::location::{Location, Page};
+use crate::outages::Outages;
 use crate::source::Source;
 use crate::widgets;
 use data::ResourceData;
@@ -38,14 +40,23 @@ pub(crate) async fn resource(location: &Location, source: &Source) -> Outcome<Co
         location.window_seconds(),
     );
     let fetch = async |client: Client| {
-        ResourceData::fetch(&client, &selector, caller.as_ref(), window_seconds).await
+        try_join!(
+            ResourceData::fetch(&client, &selector, caller.as_ref(), window_seconds),
+            Outages::fetch(&client, &resource.namespace).map(Ok),
+        )
     };
-    let data = source.call("cannot read the traffic", fetch).await?;
-    if !data.exists(&resource) {
-        return Err(not_found());
-    }
+    let (data, mut outages) = source.call("cannot read the traffic", fetch).await?;
     let callers = calls::merge(calls::calls(&data.inbound.rows), |it| it.client.clone());
     let callees = calls::merge(calls::calls(&data.outbound.rows), |it| it.target().clone());
+    let workloads = data.inventory.workloads.iter().flat_map(|it| &it.party);
+    let identities = workloads.map(|party| &party.identity);
+    for identity in identities.chain(callees.iter().map(|call| &call.client_identity)) {
+        outages.add_proxy(&resource, identity);
+    }
+    outages.list.retain(|outage| outage.includes(&resource));
+    if !data.exists(&resource) && outages.list.is_empty() {
+        return Err(not_found());
+    }
     let changes = relevant_changes(&resource, &data, callers.iter().chain(&callees));
     // A workload that only sends would otherwise have an empty page.
     let is_client = data.inbound_timeline.is_empty() && callers.is_empty() && !callees.is_empty();
@@ -56,7 +67,8 @@ pub(crate) async fn resource(location: &Location, source: &Source) -> Outcome<Co
     };
     let total = widgets::total(edges.iter().map(|edge| &edge.figures));
     let live = html! {
-        div .tiles { (widgets::tiles(&total)) }
+        (outages.notes(location))
+        div .tiles { (widgets::tiles(&total, outages.availability())) }
         (chart::charts(Timeline { points: timeline, changes: &changes, window_seconds }, direction))
         @if !is_client {
             (tables::routes(location, &data.routes.rows))
@@ -98,12 +110,17 @@ fn relevant_changes<'a, 'c>(
 ) -> Vec<&'a MeshEvent> {
     let services = data.inventory.workloads.iter().flat_map(|it| &it.services);
     let own = (resource.kind == PartyView::SERVICE).then_some(&resource.name);
-    let mut names: BTreeSet<String> = services
+    let mut services: BTreeSet<String> = services
         .chain(own)
         .map(|name| format!("{}/{name}", resource.namespace))
         .collect();
-    names.extend(calls.flat_map(|call| call.names.iter().cloned()));
-    let is_relevant =
-        |event: &&MeshEvent| changes::relevance(event, &names, &[&resource.namespace]).is_some();
+    let mut routes = BTreeSet::new();
+    for call in calls {
+        services.extend(call.services.iter().cloned());
+        routes.extend(call.routes.iter().cloned());
+    }
+    let is_relevant = |event: &&MeshEvent| {
+        changes::relevance(event, &services, &routes, &[&resource.namespace]).is_some()
+    };
     data.changes.iter().filter(is_relevant).collect()
 }

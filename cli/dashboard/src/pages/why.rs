@@ -3,12 +3,19 @@
 use cli_core::cluster::Client;
 use cli_core::explanation::ExplanationView;
 use cli_core::failure::Outcome;
+use http::Uri;
 use maud::html;
+use serde_json::Value;
+use tonic::{Code, Status};
 use xds_api::maille::v1::party::Kind;
-use xds_api::maille::v1::{Direction, TapEvent, TrafficSelector, WhyHeader, WhyQuery, WhyRequest};
+use xds_api::maille::v1::{
+    Direction, GetRequest, Object, TapEvent, TrafficSelector, WhyHeader, WhyQuery, WhyRequest,
+};
 
+use super::inventory;
 use crate::frame::Content;
-use crate::location::{Location, Page};
+use crate::location::{GATEWAY, Location, Page};
+use crate::outages::is_proxy_of;
 use crate::source::Source;
 use crate::widgets;
 
@@ -31,11 +38,7 @@ pub(super) fn page_of(location: &Location, event: &TapEvent) -> Option<Location>
         "http"
     };
     let authority = match service {
-        _ if is_at_gateway => {
-            let port = service.map_or("", |(_, port)| port);
-            scheme = if port == "443" { "https" } else { scheme };
-            event.authority.clone()
-        }
+        _ if is_at_gateway => event.authority.clone(),
         _ if server.kind() == Kind::Host => {
             scheme = if event.method.is_empty() {
                 "tls"
@@ -56,7 +59,10 @@ pub(super) fn page_of(location: &Location, event: &TapEvent) -> Option<Location>
         None => return None,
     };
     page = match client.kind() {
-        _ if is_at_gateway => page.with("address", &event.client_address),
+        _ if is_at_gateway => page
+            .with("address", &event.client_address)
+            .with("ns", &client.namespace)
+            .with("proxy", &client.name),
         Kind::Workload if !client.name.is_empty() => page
             .with("ns", &client.namespace)
             .with("client", &client.name),
@@ -99,7 +105,7 @@ pub(crate) async fn why(location: &Location, source: &Source) -> Outcome<Content
             kind: String::new(),
             name: name.to_owned(),
         });
-    let request = WhyRequest {
+    let mut request = WhyRequest {
         from,
         identity: location.get("identity").to_owned(),
         address: location.get("address").to_owned(),
@@ -109,6 +115,13 @@ pub(crate) async fn why(location: &Location, source: &Source) -> Outcome<Content
         is_tapped: true,
         ..WhyRequest::default()
     };
+    if !location.get("proxy").is_empty() {
+        let find = async |client: Client| find_gateway(&client, location).await;
+        if let Some(gateway) = source.call("cannot find the Gateway", find).await? {
+            request.gateway = format!("{}/{}", gateway.namespace, gateway.name);
+            request.url = with_listener_scheme(&request.url, &gateway);
+        }
+    }
     let title = format!("{} {}", request.method, request.url);
     let query = WhyQuery {
         request: Some(request),
@@ -136,4 +149,43 @@ pub(crate) async fn why(location: &Location, source: &Source) -> Outcome<Content
         notes,
         ..Content::new("Why", html! { h1 { "Why" } }, live)
     })
+}
+
+/// Returns the Gateway whose proxy was tapped, if the user may read it.
+async fn find_gateway(client: &Client, location: &Location) -> Result<Option<Object>, Status> {
+    let proxy = TrafficSelector {
+        namespace: location.namespace().to_owned(),
+        kind: String::new(),
+        name: location.get("proxy").to_owned(),
+    };
+    let request = GetRequest {
+        kind: GATEWAY.to_owned(),
+        namespace: proxy.namespace.clone(),
+        ..GetRequest::default()
+    };
+    let gateways = match client.clone().get(request).await {
+        Err(status) if status.code() == Code::PermissionDenied => return Ok(None),
+        response => response?.into_inner().objects,
+    };
+    let workloads = inventory(client, Some(proxy)).await?.workloads;
+    Ok(gateways.into_iter().find(|gateway| {
+        let mut parties = workloads.iter().flat_map(|workload| &workload.party);
+        parties.any(|party| is_proxy_of(&gateway.namespace, &gateway.name, &party.identity))
+    }))
+}
+
+/// Changes a URL's scheme to `https` if the Gateway serves its port with TLS. A tap does not record
+/// the scheme, so a URL without a port is taken to be for 443.
+fn with_listener_scheme(url: &str, gateway: &Object) -> String {
+    let port = url.parse::<Uri>().ok().and_then(|uri| uri.port_u16());
+    let gateway: Value = serde_json::from_str(&gateway.json).unwrap_or_default();
+    let mut listeners = gateway["spec"]["listeners"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let is_tls = listeners.any(|it| it["protocol"] == "HTTPS" && it["port"] == port.unwrap_or(443));
+    match url.strip_prefix("http://") {
+        Some(rest) if is_tls => format!("https://{rest}"),
+        _ => url.to_owned(),
+    }
 }

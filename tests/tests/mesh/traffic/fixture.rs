@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use maille_tests::application::Application;
 use maille_tests::cluster::Cluster;
+use maille_tests::gateway::{GATEWAY, gateway_spec, listener};
 use maille_tests::mesh::{NAMESPACE, object, object_in, policy, send_line};
 use maille_tests::sidecar::{Sidecar, SidecarSpec};
 use maille_tests::{ports, wait};
@@ -128,6 +129,16 @@ impl Fixture {
             .await?;
         }
         Ok(listeners)
+    }
+
+    /// Adds the tests' Gateway with one HTTP listener, and its proxy. Returns the listener.
+    pub(super) async fn add_gateway(&mut self) -> anyhow::Result<SocketAddr> {
+        let listen = ports::free();
+        let spec = gateway_spec(&[listener("http", "HTTP", listen.port())]);
+        self.apply(&object("Gateway", GATEWAY, &spec)).await?;
+        self.add_sidecar(SidecarSpec::gateway(NAMESPACE, GATEWAY))
+            .await?;
+        Ok(listen)
     }
 
     /// Starts a sidecar. Pinned ones use the second controller, then the third, and so on.
