@@ -274,6 +274,7 @@ pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option
         name,
         reported_digest: Vec::new(),
         silence: None,
+        unnamed_ports: unnamed_ports(spec, mesh),
     })
 }
 
@@ -324,6 +325,16 @@ fn ports(spec: &core::PodSpec, health: Health, include_unnamed: bool) -> Vec<Ins
         })
     });
     named.take(MAX_INSTANCE_PORTS).collect()
+}
+
+/// Returns the declared ports that [`ports`] omits for a pod with this proxy.
+fn unnamed_ports(spec: &core::PodSpec, mesh: MeshMode) -> Vec<u32> {
+    if mesh == MeshMode::Envoy {
+        return Vec::new();
+    }
+    let all = ports(spec, Health::Unknown, true).into_iter();
+    let unnamed = all.filter(|port| port.name.is_empty());
+    unnamed.map(|port| port.port).collect()
 }
 
 #[cfg(test)]
@@ -447,6 +458,7 @@ mod tests {
             .map(|port| (port.name.as_str(), port.port))
             .collect();
         assert_eq!(names, [("web", 8080)]);
+        assert_eq!(observed.unnamed_ports, [9]);
         let terminating =
             read_pod(|pod| pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z"));
         let terminating = terminating.unwrap();

@@ -32,6 +32,9 @@ pub const EGRESS_GATEWAY_LEVEL: u32 = 6;
 /// The feature level from which sidecars fetch Services before their first use.
 pub const PRELOAD_LEVEL: u32 = 6;
 
+/// The feature level from which a pod's ports without a name are stored.
+pub const UNNAMED_PORTS_LEVEL: u32 = 6;
+
 /// The warning for an object that finalizes the upgrade.
 pub const FINALIZATION_WARNING: &str = "needs a higher feature level, so writing it finalizes the upgrade; the controllers then cannot be rolled back";
 

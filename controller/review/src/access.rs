@@ -5,6 +5,7 @@
 
 use crate::change::Change;
 use crate::finding::{Code, Finding};
+use crate::target_port::undeclared_target_port;
 use controller_capabilities::servers::{Server, ServerCache, equivalence};
 use controller_model::kinds::Action;
 use controller_model::mesh::settings_name;
@@ -156,6 +157,9 @@ impl<'m> PortChange<'_, 'm> {
         }
         let finding = self.new.iter().find_map(|server| {
             let workload = server.workload.as_ref()?;
+            if let Some(finding) = self.misdirection(server) {
+                return Some(finding);
+            }
             let clients = if equivalence::admits_nothing(after, server) {
                 let has_exceptions = after.mesh_wide_policies().any(|(_, spec)| {
                     spec.action == Action::Allow && after.is_under_mesh_wide(spec, workload)
@@ -185,6 +189,20 @@ impl<'m> PortChange<'_, 'm> {
         })?;
         // Last, because this visits every policy of the port.
         (!self.is_closed_on_purpose()).then_some(finding)
+    }
+
+    /// Finds a server that denies all clients because the port now has a wrong `targetPort`. A
+    /// server that the port already had has worked, whether or not it is declared.
+    fn misdirection(&self, server: &Server<'_>) -> Option<Finding> {
+        let mesh = self.change.after;
+        if !equivalence::admits_nothing(mesh, server) || self.old.iter().any(|old| old.is(server)) {
+            return None;
+        }
+        let undeclared = undeclared_target_port(mesh, &self.port.0, self.port.1)?;
+        undeclared.explains_denial(mesh).then(|| {
+            let text = format!("all clients are now denied, probably because {undeclared}");
+            Finding::new(Code::Closed, &self.service(), text)
+        })
     }
 
     /// Returns whether the change deletes the port's `Allow` policy, or writes one that plainly

@@ -16,6 +16,8 @@ mod written;
 mod diversions;
 mod versions;
 mod extensions;
+mod target_port;
+mod gateway_backends;
 mod access;
 mod detachment;
 mod gaps;
@@ -29,6 +31,7 @@ pub use finding::{Code, Finding, HIDDEN_POLICY_WARNING, Severity};
 pub use gaps::GapReview;
 pub use plaintext::{PLAINTEXT_CHANGE, plaintext_changes};
 pub use standing::standing;
+pub use target_port::{UndeclaredPort, undeclared_target_port};
 
 /// The result of a [`review`].
 #[derive(Debug, Default)]
@@ -54,6 +57,8 @@ impl Change<'_> {
         findings.extend(extensions::find(self));
         findings.extend(detachment::find(self));
         findings.extend(access::find(self));
+        findings.extend(target_port::find(self));
+        findings.extend(gateway_backends::find(self));
         findings.extend(mesh_wide::find(self));
         Review {
             findings,

@@ -192,7 +192,6 @@ mod tests {
     fn the_later_of_a_rule_for_paths_and_an_opaque_port_gets_a_warning() {
         let policy = deny("paths: [/admin]");
         check(&[&database("green")], &policy, &CLOSED);
-        check(&[&policy], &database("green"), &CLOSED);
         check(&[&policy], &database("later"), &CLOSED);
         let host = object(
             Kind::Workload,
@@ -212,7 +211,7 @@ mod tests {
             (database("green").replace("tcp", "http"), &[]),
         ] {
             check(&[&service], &policy, expected);
-            check(&[&policy], &service, expected);
+            check(&[&policy], &service.replace("green", "later"), expected);
         }
     }
 
@@ -226,7 +225,7 @@ mod tests {
             deny("paths: [/admin]").replace("action", "targetRef: {name: web}, action"),
         ] {
             check(&[&database("green")], &policy, &[]);
-            check(&[&policy], &database("green"), &[]);
+            check(&[&policy], &database("later"), &[]);
         }
     }
 }

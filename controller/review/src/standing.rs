@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use crate::detachment::unresolved_targets;
 use crate::diversions::code_of;
 use crate::finding::{Code, Finding, Severity};
+use crate::gateway_backends;
 use controller_capabilities::{BypassFinder, runs_without_proxy};
 use controller_model::kinds::mesh_settings::SETTINGS_NAMESPACE;
 use controller_model::{Kind, Mesh, ObjectKey, Rollout};
@@ -37,6 +38,9 @@ pub fn standing(
             let object =
                 object.unwrap_or_else(|| ObjectKey::new(Kind::Service, bypass.backend.0.clone()));
             add(code, &object, severity, bypass.describe(may_name));
+        }
+        for found in gateway_backends::standing(mesh, includes, may_name) {
+            add(found.code, &found.object, found.severity, found.text);
         }
         for (policy, text) in unresolved_targets(mesh, includes) {
             add(Code::Detached, &policy, Severity::Failure, text);

@@ -166,7 +166,7 @@ fn a_service_that_leaves_a_selection_opens_or_closes() {
     check(
         &[&allow(&["ports: [8080]", SHOP])],
         &service("blue", "port: 80, targetPort: 9090"),
-        &opened,
+        &[opened[0], (Code::Closed, "`targetPort: 9090`")],
     );
     check(
         &[&policy, &deny_by_default()],

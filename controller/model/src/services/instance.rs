@@ -119,6 +119,10 @@ pub struct Instance {
     /// The digest that a host's sidecar computes, if its own labels are not the granted ones.
     #[prost(bytes = "vec", tag = "46")]
     pub reported_digest: Vec<u8>,
+    /// The ports that a pod declares, but that are not in `ports`, because they have no name. Only
+    /// advice reads them. From feature level 6.
+    #[prost(uint32, repeated, tag = "47")]
+    pub unnamed_ports: Vec<u32>,
 }
 
 /// A port of a node that leads to a pod.
@@ -179,6 +183,7 @@ impl Instance {
         self.node_addresses.shrink_to_fit();
         self.ports.shrink_to_fit();
         self.host_ports.shrink_to_fit();
+        self.unnamed_ports.shrink_to_fit();
     }
 
     /// Returns the digest of the labels and the named ports.

@@ -10,6 +10,7 @@ use crate::sync::pod_order::{OrderedChange, PodUpdate};
 use crate::sync::pod_sources::PodSource;
 use crate::sync::sources::PodEvent;
 use controller_model::k8s_sync::POD_CHECKPOINT_LEVEL;
+use controller_model::upgrade::UNNAMED_PORTS_LEVEL;
 use controller_model::{Instance, Observe, PodCheckpoint, State};
 
 impl SyncSession<'_> {
@@ -81,6 +82,10 @@ impl SyncSession<'_> {
             (committed.node == pod.node).then_some(&committed.locality)
         });
         pod.locality = locality.cloned().unwrap_or_default();
+        // An older controller would store the pod without its unnamed ports.
+        if state.mesh().level() < UNNAMED_PORTS_LEVEL {
+            pod.unnamed_ports.clear();
+        }
         ObservedItem::Pod(pod)
     }
 
