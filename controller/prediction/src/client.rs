@@ -7,7 +7,13 @@ use xds_api::maille::v1::{TrafficSelector, WhyRequest};
 use xds_api::spiffe::SpiffeId;
 
 use crate::error::PredictionError;
-use controller_model::{Instance, Mesh, MeshMode, Name, in_namespace};
+use controller_model::{Instance, Kind, Mesh, MeshMode, Name, in_namespace};
+use controller_xds::{gateway_identity, gateway_replicas};
+
+/// The kinds of a selector that are no kinds of objects.
+const SERVICE_ACCOUNT: &str = "ServiceAccount";
+pub(crate) const ADDRESS: &str = "Address";
+pub(crate) const HOST: &str = "Host";
 
 /// A workload, a client that is known only by its identity, or one outside the mesh.
 #[derive(Clone, Debug)]
@@ -34,10 +40,9 @@ impl Client {
                 return Err(PredictionError::Hidden(selector.namespace.clone()));
             }
             Self::of_selector(mesh, selector).ok_or_else(|| {
-                let TrafficSelector { namespace, kind, name } = selector;
-                let kind = if kind.is_empty() { "workload" } else { kind };
+                let text = not_running(selector);
                 PredictionError::NotFound(format!(
-                    "no {kind} `{name}` runs in the namespace `{namespace}`; `maille get workloads -n {namespace}` lists them, and a SPIFFE ID stands for a client that does not run yet"
+                    "{text}, and a SPIFFE ID stands for a client that does not run yet"
                 ))
             })?
         } else if request.identity.is_empty() {
@@ -95,28 +100,32 @@ impl Client {
         }
     }
 
-    /// Returns a named workload, or else one pod of an owner, preferably a meshed one.
+    /// Returns a service account or a named workload, or else one workload of a Service or of an
+    /// owner, preferably a meshed one.
     pub(crate) fn of_selector(mesh: &Mesh, selector: &TrafficSelector) -> Option<Self> {
-        let all = in_namespace(mesh.instances(), &selector.namespace).map(|(_, it)| &it.instance);
-        Self::among(mesh, selector, all)
-    }
-
-    /// Like [`Self::of_selector`]. `pods` includes all those of the owner.
-    pub(crate) fn among<'a>(
-        mesh: &Mesh,
-        selector: &TrafficSelector,
-        pods: impl Iterator<Item = &'a Instance>,
-    ) -> Option<Self> {
         let name = Name::new(&*selector.namespace, &*selector.name);
+        if selector.kind == SERVICE_ACCOUNT {
+            let parts = name.name.split_once('@');
+            let (account, domain) = parts.unwrap_or((&name.name, mesh.trust_domain()));
+            let identity = format!("spiffe://{domain}/ns/{}/sa/{account}", name.namespace);
+            return Self::of_identity(mesh, &identity);
+        }
+        if selector.kind == Kind::Service.name() {
+            let workloads = mesh.workloads_of(&name);
+            return Self::first_meshed(mesh, workloads.iter().filter_map(|it| mesh.instance(it)));
+        }
         if matches!(&*selector.kind, "" | "Workload") {
             if let Some(instance) = mesh.instance(&name) {
                 return Some(Self::of_instance(mesh, instance));
             }
             if let Some(spec) = mesh.workload(&name) {
+                // A revoked host loses its registration, and its proxy keeps running.
+                let account = spec.service_account.as_ref();
+                let revoked = account.and_then(|it| Self::of_revoked(mesh, &name.namespace, it));
                 return Some(Self {
                     addresses: spec.addresses.clone(),
                     workload: Some(name),
-                    ..Self::outside(&selector.namespace)
+                    ..revoked.unwrap_or_else(|| Self::outside(&selector.namespace))
                 });
             }
         }
@@ -126,22 +135,54 @@ impl Client {
                     && (selector.kind.is_empty() || selector.kind == owner.kind)
             })
         };
-        let pod = pods
-            .filter(is_owned)
-            .min_by_key(|it| it.mesh() == MeshMode::None)?;
+        let all = in_namespace(mesh.instances(), &selector.namespace).map(|(_, it)| &it.instance);
+        Self::first_meshed(mesh, all.filter(is_owned))
+    }
+
+    /// Returns the client of a service account, if its identity is revoked.
+    fn of_revoked(mesh: &Mesh, namespace: &str, account: &str) -> Option<Self> {
+        let domain = mesh.trust_domain();
+        let identity = format!("spiffe://{domain}/ns/{namespace}/sa/{account}");
+        mesh.revocation(&[], &mesh.stored_identity(&identity))?;
+        Self::of_identity(mesh, &identity)
+    }
+
+    fn first_meshed<'a>(mesh: &Mesh, pods: impl Iterator<Item = &'a Instance>) -> Option<Self> {
+        let pod = pods.min_by_key(|it| it.mesh() == MeshMode::None)?;
         Some(Self::of_instance(mesh, pod))
     }
 
     /// Returns the proxy of a Gateway, which need not run.
     pub(crate) fn of_gateway(mesh: &Mesh, gateway: &Name) -> Self {
-        let identity = controller_xds::gateway_identity(mesh, gateway);
-        let mut all =
-            in_namespace(mesh.instances(), &gateway.namespace).map(|(_, it)| &it.instance);
-        let running = all.find(|it| it.identity == identity);
-        let running = running.map(|it| Self::of_instance(mesh, it));
+        let running = gateway_replicas(mesh, gateway).next();
         running
-            .or_else(|| Self::of_identity(mesh, &identity))
+            .map(|it| Self::of_instance(mesh, it))
+            .or_else(|| Self::of_identity(mesh, &gateway_identity(mesh, gateway)))
             .unwrap_or_else(|| Self::outside(&gateway.namespace))
+    }
+
+    /// Returns the selector of the client's flows, which for a pod are those of its owner.
+    pub(crate) fn selector(&self, mesh: &Mesh) -> Option<TrafficSelector> {
+        let Some(workload) = &self.workload else {
+            let address = || self.addresses.first();
+            return self
+                .account()
+                .or_else(|| Some(selector("", ADDRESS, &address()?.to_string())));
+        };
+        Some(
+            match mesh.instance(workload).and_then(|it| it.owner.as_ref()) {
+                Some(owner) => selector(&workload.namespace, &owner.kind, &owner.name),
+                None => selector(&workload.namespace, Kind::Workload.name(), &workload.name),
+            },
+        )
+    }
+
+    /// Returns the selector of all flows with the client's identity.
+    pub(crate) fn account(&self) -> Option<TrafficSelector> {
+        let peer = self.peer.as_ref()?;
+        let (_, account) = peer.id.rsplit_once('/')?;
+        let name = format!("{account}@{}", peer.trust_domain);
+        Some(selector(&peer.namespace, SERVICE_ACCOUNT, &name))
     }
 
     /// Returns the address from which the client reaches a server.
@@ -149,6 +190,27 @@ impl Client {
         let addresses = self.addresses.iter().copied();
         addresses.min_by_key(|it| it.is_ipv4() != server.is_ipv4())
     }
+}
+
+pub(crate) fn selector(namespace: &str, kind: &str, name: &str) -> TrafficSelector {
+    TrafficSelector {
+        namespace: namespace.to_owned(),
+        kind: kind.to_owned(),
+        name: name.to_owned(),
+    }
+}
+
+/// Says that a selector matches no workload.
+pub(crate) fn not_running(selector: &TrafficSelector) -> String {
+    let TrafficSelector {
+        namespace,
+        kind,
+        name,
+    } = selector;
+    let kind = if kind.is_empty() { "workload" } else { kind };
+    format!(
+        "no {kind} `{name}` runs in the namespace `{namespace}`; `maille get workloads -n {namespace}` lists them"
+    )
 }
 
 fn peer_identity(mesh: &Mesh, identity: &str) -> Option<PeerIdentity> {

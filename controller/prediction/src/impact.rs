@@ -1,5 +1,6 @@
 //! What a change does to the flows of the traffic statistics.
 
+mod clients;
 mod flows;
 mod scope;
 
@@ -95,6 +96,7 @@ pub fn impact(
         };
         evaluated += 1;
         changes.extend(change.map(|change| FlowChange {
+            is_client_stopped: replays.is_client_stopped(&flow),
             flow: Some(flow),
             rate,
             ..change
@@ -105,7 +107,7 @@ pub fn impact(
     changes.truncate(MAX_CHANGES);
     let mut notes = Vec::from_iter((skipped > 0).then(|| {
         format!(
-            "{skipped} flows were not evaluated: their client or server is hidden, unnamed or gone"
+            "{skipped} flows were not evaluated: their client or server is hidden or unnamed, or their server is gone"
         )
     }));
     notes.extend((assumed > 0).then(|| {

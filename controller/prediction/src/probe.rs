@@ -48,6 +48,8 @@ pub(crate) struct Probe {
     pub(crate) is_external: bool,
     /// Whether the steps name the nearest rule or route of traffic that is denied or not routed.
     pub(crate) lists_differences: bool,
+    /// Whether a backend without a usable endpoint uses its registered ones, ready or not.
+    pub(crate) assumes_ready: bool,
     /// The verifications that an unknown token is assumed to pass.
     pub(crate) assumed_valid: Verifications,
 }

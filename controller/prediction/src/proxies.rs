@@ -37,6 +37,10 @@ impl Proxies {
         levels.filter(|level| *level > 0).min()
     }
 
+    pub(crate) fn is_connected(&self, workload: &Name) -> bool {
+        self.of(workload).iter().any(|it| !it.controller.is_empty())
+    }
+
     /// Says why a workload's proxy may have an older configuration.
     pub fn lag(&self, workload: &Name) -> Option<String> {
         let state = self.of(workload).iter().find_map(|it| {

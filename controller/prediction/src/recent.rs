@@ -10,32 +10,54 @@ use xds_api::maille::v1::traffic_request::{Dimension, Perspective};
 use xds_api::maille::v1::{Flow, TrafficRequest, TrafficResponse, TrafficSelector, WhyStep};
 use xds_api::traffic::{ID_PLACEHOLDER, MAX_SELECTORS, REST_PLACEHOLDER};
 
-use crate::client::Client;
-use controller_model::{Mesh, Name};
+use crate::cause::parse_cluster;
+use crate::client::{Client, selector};
+use controller_model::{Kind, Mesh, Name};
+use controller_review::undeclared_target_port;
 
-/// Covers the time from a failure to the question, and soon forgets a failure that is repaired.
-const WINDOW_MINUTES: u32 = 5;
+/// The topic of the steps that say what happens to real requests.
+pub(crate) const RECENT: &str = "recent";
+/// With the delay of a report, a repaired failure is gone within two minutes.
+const WINDOW_SECONDS: u32 = 60;
 /// The errors that are named, most frequent first.
 const MAX_ERRORS: usize = 3;
-/// The errors of a server that is down. Any other error of one path says nothing about another.
-const OUTAGE_ERRORS: [&str; 4] = ["connect", "no_endpoint", "refused", "tls"];
+/// The errors that strike every path. Any other error of one path says nothing about another.
+const OUTAGE_ERRORS: [&str; 6] = [
+    "connect",
+    "no_destination",
+    "no_endpoint",
+    "plaintext",
+    "refused",
+    "tls",
+];
+/// The errors of a port on which no application listens.
+const CLOSED_PORT_ERRORS: [&str; 2] = ["connect", "refused"];
 
 /// The flows to which a request would belong.
 #[derive(Clone, Debug)]
 pub struct Call {
-    destination: Destination,
+    /// The client or the gateway. `None` for a gateway that the user may not view.
+    from: Option<TrafficSelector>,
+    destination: CallDestination,
     /// The method and the path. `None` for an opaque connection.
     request: Option<(String, String)>,
     /// Further Service ports under which the flows may be counted.
     backends: Vec<String>,
+    /// Describes a backend's `targetPort` that would explain a closed port.
+    undeclared_port: Option<String>,
 }
 
+/// The attribute by which the statistics count a call.
 #[derive(Clone, Debug)]
-enum Destination {
-    /// A Service port, `<namespace>/<name>:<port>`, that a workload or an owner's pods call.
-    Service(String, TrafficSelector),
+pub(crate) enum CallDestination {
+    /// A Service port, `<namespace>/<name>:<port>`.
+    Service(String),
+    /// A pod that is called by its address, or a server outside the mesh.
+    Server(TrafficSelector),
     /// A gateway's rule, `<namespace>/<route>#<rule>`, and the Services of its backends.
-    Route(String, Vec<Name>),
+    Rule(String, Vec<Name>),
+    /// The traffic that a gateway ends before it has selected a rule.
+    Unrouted,
 }
 
 /// The counts of some flows.
@@ -46,49 +68,54 @@ struct Totals<'a> {
 }
 
 impl Call {
-    /// Returns the call of a client to a Service port, unless the client does not run.
-    pub(crate) fn to_service(
+    /// Returns the call of a client, unless the statistics cannot tell it from others.
+    pub(crate) fn of_client(
         mesh: &Mesh,
         client: &Client,
-        service: String,
+        destination: CallDestination,
         head: Option<&Parts>,
     ) -> Option<Self> {
-        let workload = client.workload.as_ref()?;
-        let (kind, name) = match mesh.instance(workload).and_then(|it| it.owner.as_ref()) {
-            Some(owner) => (owner.kind.clone(), owner.name.clone()),
-            None => ("Workload".to_owned(), workload.name.clone()),
-        };
-        let from = TrafficSelector {
-            namespace: workload.namespace.clone(),
-            kind,
-            name,
-        };
-        Some(Self::new(Destination::Service(service, from), head))
+        Some(Self::new(Some(client.selector(mesh)?), destination, head))
     }
 
-    /// Returns the call of any client through a gateway's rule, unless it has no backend.
-    pub(crate) fn to_route(rule: &str, backends: Vec<Name>, head: Option<&Parts>) -> Option<Self> {
-        if backends.is_empty() {
-            return None;
-        }
-        Some(Self::new(
-            Destination::Route(rule.to_owned(), backends),
-            head,
-        ))
+    /// Returns the call of any client through a gateway. The flows of a hidden gateway can be
+    /// selected only by their backends.
+    pub(crate) fn at_gateway(
+        visible: Option<&Client>,
+        destination: CallDestination,
+        head: Option<&Parts>,
+    ) -> Option<Self> {
+        let from = visible.and_then(Client::account);
+        let has_backends = matches!(&destination, CallDestination::Rule(_, it) if !it.is_empty());
+        (from.is_some() || has_backends).then(|| Self::new(from, destination, head))
     }
 
-    fn new(destination: Destination, head: Option<&Parts>) -> Self {
+    fn new(
+        from: Option<TrafficSelector>,
+        destination: CallDestination,
+        head: Option<&Parts>,
+    ) -> Self {
         Self {
+            from,
             destination,
             request: head.map(|it| (it.method.to_string(), it.uri.path().to_owned())),
             backends: Vec::new(),
+            undeclared_port: None,
         }
     }
 
     /// Adds the backends that the call is routed to. Only the servers count the flows of an Envoy
     /// or a gRPC client, and they do not know which Service it dialled.
-    pub(crate) fn add_backends(&mut self, backends: impl Iterator<Item = String>) {
-        self.backends.extend(backends.filter(|it| !it.is_empty()));
+    pub(crate) fn add_backends(&mut self, backends: &[&str]) {
+        let named = backends.iter().filter(|it| !it.is_empty());
+        self.backends.extend(named.map(|it| (*it).to_owned()));
+    }
+
+    /// Records a backend whose pods do not declare its `targetPort`. It may still work.
+    pub(crate) fn suspect_target_port(&mut self, mesh: &Mesh, backends: &[&str]) {
+        let mut ports = backends.iter().filter_map(|it| parse_cluster(it));
+        let found = ports.find_map(|(service, port)| undeclared_target_port(mesh, &service, port));
+        self.undeclared_port = found.map(|it| it.to_string());
     }
 
     /// Builds the query for the flows that [`Self::recent_failures`] needs.
@@ -100,22 +127,19 @@ impl Call {
             Dimension::Error,
         ];
         let mut request = TrafficRequest {
-            window_seconds: WINDOW_MINUTES * 60,
+            window_seconds: WINDOW_SECONDS,
+            from: self.from.clone(),
             perspective: Perspective::NativeClient.into(),
             group_by: dimensions.map(Into::into).into(),
             ..TrafficRequest::default()
         };
         match &self.destination {
-            Destination::Service(_, from) => request.from = Some(from.clone()),
-            Destination::Route(_, backends) => {
-                for backend in backends.iter().take(MAX_SELECTORS) {
-                    request.any_of.push(TrafficSelector {
-                        namespace: backend.namespace.clone(),
-                        kind: "Service".to_owned(),
-                        name: backend.name.clone(),
-                    });
-                }
+            CallDestination::Server(server) => request.to = Some(server.clone()),
+            CallDestination::Rule(_, backends) if self.from.is_none() => {
+                let service = |it: &Name| selector(&it.namespace, Kind::Service.name(), &it.name);
+                request.any_of = backends.iter().take(MAX_SELECTORS).map(service).collect();
             }
+            _ => {}
         }
         request
     }
@@ -129,10 +153,12 @@ impl Call {
                 continue;
             };
             let is_to_destination = match &self.destination {
-                Destination::Service(service, _) => {
+                CallDestination::Service(service) => {
                     flow.service == *service || self.backends.contains(&flow.service)
                 }
-                Destination::Route(rule, _) => flow.route == *rule,
+                CallDestination::Server(_) => true,
+                CallDestination::Rule(rule, _) => flow.route == *rule,
+                CallDestination::Unrouted => flow.route.is_empty(),
             };
             if !is_to_destination {
                 continue;
@@ -140,10 +166,11 @@ impl Call {
             let count = stats.requests.saturating_add(stats.connections);
             let failed = stats.failed.saturating_add(stats.connections_failed);
             let denied = stats.denied.saturating_add(stats.connections_denied);
+            let errors = failed.saturating_add(denied);
             if self.has_operation(flow) {
-                same.add(count, &flow.error, failed.saturating_add(denied));
+                same.add(count, &flow.error, errors);
             } else if OUTAGE_ERRORS.contains(&flow.error.as_str()) {
-                others.add(count, &flow.error, failed);
+                others.add(count, &flow.error, errors);
             } else {
                 others.add(count, &flow.error, 0);
             }
@@ -163,16 +190,23 @@ impl Call {
         let named = errors.iter().take(MAX_ERRORS);
         let named = Vec::from_iter(named.map(|(error, count)| format!("{count} with `{error}`")));
         let place = match &self.destination {
-            Destination::Service(service, _) => format!("to {service}"),
-            Destination::Route(..) => "through this rule".to_owned(),
+            CallDestination::Service(service) => format!("to {service}"),
+            CallDestination::Server(server) => format!("to {}", server.name),
+            CallDestination::Rule(..) => "through this rule".to_owned(),
+            CallDestination::Unrouted => "without a route".to_owned(),
         };
-        let text = format!(
-            "{failed} of {} {subject} {place} failed in the last {WINDOW_MINUTES} min: {}",
+        let mut text = format!(
+            "{failed} of {} {subject} {place} failed in the last minute: {}",
             totals.count,
             named.join(", ")
         );
+        if let Some(cause) = &self.undeclared_port
+            && errors.iter().any(|(it, _)| CLOSED_PORT_ERRORS.contains(it))
+        {
+            text += &format!(", probably because {cause}");
+        }
         Some(WhyStep {
-            topic: "recent".to_owned(),
+            topic: RECENT.to_owned(),
             text,
             ..WhyStep::default()
         })

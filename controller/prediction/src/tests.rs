@@ -4,7 +4,10 @@
 mod shop;
 mod differences;
 mod in_effect;
+mod names;
+mod outages;
 mod questions;
+mod replaced;
 mod scope;
 mod traffic;
 

@@ -16,6 +16,7 @@ mod settings;
 mod route;
 mod egress;
 mod scope;
+mod dns;
 mod sidecar;
 mod gateway;
 
@@ -28,6 +29,7 @@ use crate::cause::Cause;
 use crate::client::{Client, describe_proxy};
 use crate::configs::{Configs, View};
 use crate::error::PredictionError;
+use crate::outage::FirstProxy;
 use crate::probe::Probe;
 use crate::proxies::Proxies;
 use crate::tokens::Verifications;
@@ -60,6 +62,7 @@ struct Walk<'a, 'm> {
     claims: Option<Map<String, Value>>,
     assumed_valid: Verifications,
     lists_differences: bool,
+    assumes_ready: bool,
     /// The host that the client asks for.
     host: String,
     trace: Trace,
@@ -98,14 +101,14 @@ pub(crate) fn run(
         claims: probe.claims.take(),
         assumed_valid: probe.assumed_valid.clone(),
         lists_differences: probe.lists_differences,
+        assumes_ready: probe.assumes_ready,
         host: probe.host.to_string(),
         trace: Trace::default(),
     };
     let branch = Branch::new(probe.head.clone(), probe.unknowns.clone());
     let sender = walk.sender(client.clone());
     let is_outside = client.peer.is_none() && client.workload.is_none();
-    if probe.gateway.is_some() || (is_outside && sidecar::destination(&sender, &probe).is_outside())
-    {
+    if probe.gateway.is_some() || (is_outside && dns::destination(&sender, &probe).is_outside()) {
         let gateway = walk.find_gateway(&probe)?;
         walk.enter_gateway(branch, client, &gateway, &probe);
     } else {
@@ -147,6 +150,10 @@ impl Walk<'_, '_> {
             .filter(|_| client.proxy != MeshMode::None)
         {
             self.note_state(workload, sender.view);
+            // An idle gRPC application has no xDS stream.
+            if client.proxy != MeshMode::Grpc {
+                self.trace.first_proxy = Some(FirstProxy::sidecar(workload));
+            }
         }
     }
 

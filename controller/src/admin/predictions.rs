@@ -1,6 +1,5 @@
 //! The RPCs `Why` and `InEffect`, and the traffic part of `Preview`.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -52,6 +51,7 @@ impl PredictionHandler {
             warnings = plan.warnings;
         }
         let streams = self.clients.limited_proxies().await;
+        let knows_all_proxies = streams.silent_controllers.is_empty();
         let silent = streams.silent_controllers.iter();
         warnings.extend(silent.map(|name| {
             format!("controller {name} did not respond, so the state of its proxies is unknown")
@@ -62,6 +62,7 @@ impl PredictionHandler {
         let Prediction {
             mut explanation,
             call,
+            first_proxy,
             workloads,
         } = predict(viewer, streams, explain)
             .await?
@@ -71,8 +72,13 @@ impl PredictionHandler {
                 PredictionError::Hidden(_) => Status::permission_denied(error.to_string()),
             })?;
         explanation.index = state.mesh().index();
-        let lagging = self.lag_warnings(workloads).await;
+        let proxies = Proxies::new(self.clients.proxies_of(workloads.clone()).await);
+        let lagging = workloads.iter().filter_map(|it| proxies.lag(it));
         explanation.warnings.splice(..0, lagging);
+        if knows_all_proxies && !is_hypothetical {
+            let outage = first_proxy.and_then(|it| it.outage(&proxies));
+            explanation.steps.extend(outage);
+        }
         // The statistics say nothing about a configuration that was never applied.
         if let Some(call) = call.filter(|_| !is_hypothetical) {
             match self.recent_failures(principal, &call).await {
@@ -86,11 +92,6 @@ impl PredictionHandler {
         }
         explanation.warnings.append(&mut warnings);
         Ok(explanation)
-    }
-
-    async fn lag_warnings(&self, workloads: BTreeSet<Name>) -> Vec<String> {
-        let proxies = Proxies::new(self.clients.proxies_of(workloads.clone()).await);
-        workloads.iter().filter_map(|it| proxies.lag(it)).collect()
     }
 
     async fn recent_failures(

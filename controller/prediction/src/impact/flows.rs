@@ -6,16 +6,17 @@ use http::header::HOST;
 use http::{HeaderValue, Method};
 use xds_api::maille::v1::flow::Protocol;
 use xds_api::maille::v1::party::Kind as PartyKind;
-use xds_api::maille::v1::{self as api, Flow, Party, TrafficRow, TrafficSelector};
+use xds_api::maille::v1::{self as api, Flow, Party, TrafficRow};
 use xds_api::traffic::{ID_PLACEHOLDER, REST_PLACEHOLDER};
 
+use super::clients::{FlowClient, FlowClients};
 use crate::cause::{Cause, parse_cluster};
 use crate::client::Client;
 use crate::probe::{Probe, new_head};
 use crate::unknowns::{ANY_ID, ANY_REST, Unknowns};
 use controller_model::gateway::ListenerProtocol;
 use controller_model::gateway::{ResolvedGateway, resolve};
-use controller_model::{Instance, Kind, Mesh, MeshChange, MeshMode, Name};
+use controller_model::{Kind, Mesh, MeshChange, MeshMode, Name};
 use controller_xds::served_gateway;
 use xds_api::match_scope::narrower_hostname;
 
@@ -35,9 +36,7 @@ pub(super) enum Replay {
 /// The clients and Gateways of flows, each looked up once.
 pub(super) struct Replays<'a> {
     mesh: &'a Mesh,
-    clients: HashMap<Party, Option<Client>>,
-    /// By namespace and name of their owner.
-    pods: HashMap<(&'a str, &'a str), Vec<&'a Instance>>,
+    clients: FlowClients<'a>,
     gateways: HashMap<Name, Option<ResolvedGateway>>,
     /// The hostnames of the routes that the change writes. A wildcard's flow may have one of them.
     changed_hosts: BTreeSet<&'a str>,
@@ -53,18 +52,10 @@ impl<'a> Replays<'a> {
                 _ => None,
             });
         let hostnames = changed.flat_map(|it| after.hostnames_of(&it));
-        let mut pods = HashMap::<_, Vec<_>>::new();
-        for (name, entry) in mesh.instances() {
-            if let Some(owner) = &entry.instance.owner {
-                let key = (name.namespace.as_str(), owner.name.as_str());
-                pods.entry(key).or_default().push(&entry.instance);
-            }
-        }
         Self {
-            pods,
             changed_hosts: hostnames.map(String::as_str).collect(),
             mesh,
-            clients: HashMap::new(),
+            clients: FlowClients::new(mesh),
             gateways: HashMap::new(),
         }
     }
@@ -86,14 +77,12 @@ impl<'a> Replays<'a> {
                 identity: String::new(),
                 ..party.clone()
             };
+            let client = flow.client.as_ref().map(|it| self.as_of_today(it));
+            let is_meshed = |it: &Party| it.mesh() != api::Mesh::None;
+            let has_joined = client.as_ref().is_some_and(is_meshed)
+                && !flow.client.as_ref().is_some_and(is_meshed);
             let flow = Flow {
-                client: flow.client.as_ref().map(|it| {
-                    if it.kind() == PartyKind::Workload {
-                        without_identity(it)
-                    } else {
-                        it.clone()
-                    }
-                }),
+                client,
                 server: flow
                     .server
                     .as_ref()
@@ -105,9 +94,9 @@ impl<'a> Replays<'a> {
                     0
                 },
                 protocol: flow.protocol,
-                // Otherwise the server is the reason for plaintext, and the client may have a
-                // proxy.
+                // Plaintext continues only if the client is its reason, and has not changed.
                 mtls: flow.mtls
+                    || has_joined
                     || flow
                         .server
                         .as_ref()
@@ -171,43 +160,41 @@ impl<'a> Replays<'a> {
         (probe.port > 0).then(|| Replay::Probes(client, vec![probe]))
     }
 
+    /// Returns whether a flow's client no longer runs.
+    pub(super) fn is_client_stopped(&mut self, flow: &Flow) -> bool {
+        let client = flow.client.as_ref().and_then(|it| self.clients.get(it));
+        matches!(client, Some(FlowClient::Stopped(_)))
+    }
+
     fn client(&mut self, party: &Party) -> Option<Client> {
-        let mesh = self.mesh;
-        let pods = &self.pods;
-        let find = || match party.kind() {
-            PartyKind::Workload => {
-                let is_owned = !party.owner_name.is_empty();
-                let selector = TrafficSelector {
-                    namespace: party.namespace.clone(),
-                    kind: party.owner_kind.clone(),
-                    name: if is_owned {
-                        &party.owner_name
-                    } else {
-                        &party.name
-                    }
-                    .clone(),
-                };
-                let owned = pods.get(&(selector.namespace.as_str(), selector.name.as_str()));
-                Client::among(mesh, &selector, owned.into_iter().flatten().copied())
-            }
-            PartyKind::ServiceAccount => Client::of_identity(mesh, &party.identity),
-            PartyKind::Address => Some(Client {
-                addresses: Vec::from_iter(party.address.parse().ok()),
-                ..Client::outside("")
-            }),
-            _ => None,
-        };
-        self.clients
-            .entry(party.clone())
-            .or_insert_with(find)
-            .clone()
+        self.clients.get(party).map(FlowClient::into_client)
+    }
+
+    /// Gives a workload its present identity and proxy, so that the flows of replaced pods merge
+    /// with those of their successors.
+    fn as_of_today(&mut self, party: &Party) -> Party {
+        let mut party = party.clone();
+        if party.kind() == PartyKind::Workload
+            && let Some(client) = self.client(&party)
+        {
+            party.identity = client.peer.map(|it| it.id.to_string()).unwrap_or_default();
+            party.set_mesh(match client.proxy {
+                MeshMode::None => api::Mesh::None,
+                MeshMode::Native => api::Mesh::Native,
+                MeshMode::Envoy => api::Mesh::Envoy,
+                MeshMode::Grpc => api::Mesh::Grpc,
+            });
+        }
+        party
     }
 
     /// Returns the Gateway whose proxy is a flow's client.
     fn gateway(&mut self, flow: &Flow) -> Option<Name> {
-        let workload = self.client(flow.client.as_ref()?)?.workload?;
-        let identity = &self.mesh.instance(&workload)?.identity;
-        served_gateway(self.mesh, &workload.namespace, identity).cloned()
+        let party = flow.client.as_ref();
+        let party = party.filter(|it| it.kind() == PartyKind::Workload)?;
+        let peer = self.client(party)?.peer?;
+        let identity = self.mesh.stored_identity(&peer.id);
+        served_gateway(self.mesh, &party.namespace, &identity).cloned()
     }
 
     /// Returns a probe for each listener and hostname of the flow's route.

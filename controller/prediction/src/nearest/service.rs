@@ -7,6 +7,7 @@ use crate::cause::Cause;
 use controller_model::kinds::PortRef;
 use controller_model::kinds::route::BackendRejection;
 use controller_model::{Mesh, Name, in_namespace};
+use controller_review::UndeclaredPort;
 
 /// Returns the ports of a Service that lacks the one that a client calls.
 pub(crate) fn missing_port(mesh: &Mesh, service: &Name, port: u16) -> Vec<Comparison> {
@@ -19,50 +20,16 @@ pub(crate) fn missing_port(mesh: &Mesh, service: &Name, port: u16) -> Vec<Compar
     )]
 }
 
-/// Returns the `targetPort` of a Service port, if the selected workloads do not serve it.
-pub(crate) fn unserved_target_port(mesh: &Mesh, service: &Name, port: u16) -> Option<Comparison> {
-    let spec = mesh.service(service)?;
-    let (index, port) = spec
-        .ports
-        .iter()
-        .enumerate()
-        .find(|(_, it)| it.port == port)?;
-    let selected = mesh.select(&service.namespace, &spec.selector);
-    let serves_port = |name: &Name| {
-        mesh.target_port(name, port)
-            .is_some_and(|number| match mesh.instance(name) {
-                Some(instance) => instance.health_of(number).is_some(),
-                None => mesh.workload(name).is_some_and(|workload| {
-                    workload.ports.is_empty() || workload.ports.iter().any(|it| it.port == number)
-                }),
-            })
-    };
-    if selected.iter().any(serves_port) {
-        return None;
-    }
-    let workload = selected.first()?;
-    let mut ports = BTreeMap::<u32, &str>::new();
-    for declared in mesh.workload(workload).iter().flat_map(|it| &it.ports) {
-        ports.insert(declared.port.into(), &declared.name);
-    }
-    for reported in mesh.instance(workload).iter().flat_map(|it| &it.ports) {
-        ports.insert(reported.port, &reported.name);
-    }
-    let ports = Vec::from_iter(ports.iter().map(|(number, name)| match *name {
-        "" => number.to_string(),
-        name => format!("{number} ({name})"),
-    }));
-    let actual = Actual::without_value(if ports.is_empty() {
+/// Compares a Service's `targetPort` with the ports of one of its workloads.
+pub(crate) fn compare_target_port(service: &Name, port: &UndeclaredPort) -> Comparison {
+    let (workload, declared) = (&port.workload, port.declared_ports());
+    let actual = Actual::without_value(if declared.is_empty() {
         format!("the workload {workload} declares no port")
     } else {
-        format!("the workload {workload} has {}", quote_all(&ports))
+        format!("the workload {workload} has {}", quote_all(&declared))
     });
-    let cause = Cause::service(service).at(&format!("ports[{index}].targetPort"));
-    Some(Comparison::new(
-        cause,
-        &[port_text(&port.target())],
-        &actual,
-    ))
+    let cause = Cause::service(service).at(&format!("ports[{}].targetPort", port.index));
+    Comparison::new(cause, &[port_text(&port.target)], &actual)
 }
 
 /// Returns the labels of a Service's selector that the nearest workload lacks.

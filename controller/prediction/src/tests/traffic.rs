@@ -148,10 +148,10 @@ fn recent(line: &str) -> Option<String> {
 fn recent_failures_are_those_of_the_call() {
     for (line, expected) in [
         ("client http://web/", None),
-        ("spiffe://test.mesh/ns/shop/sa/job http://web/users/7", None),
-        ("client http://web/users/7", Some("5 of 6 such requests to shop/web:80 failed in the last 5 min: 3 with `connect`, 2 with `HTTP 500`")),
-        ("client http://web/users/me", Some("3 of 20 other calls to shop/web:80 failed in the last 5 min: 3 with `connect`")),
-        ("outside http://shop.example/admin", Some("4 of 4 such requests through this rule failed in the last 5 min: 4 with `denied`")),
+        ("spiffe://test.mesh/ns/shop/sa/job http://web/admin", Some("4 of 4 such requests to shop/web:80 failed in the last minute: 4 with `denied`")),
+        ("client http://web/users/7", Some("5 of 6 such requests to shop/web:80 failed in the last minute: 3 with `connect`, 2 with `HTTP 500`")),
+        ("client http://web/users/me", Some("3 of 20 other calls to shop/web:80 failed in the last minute: 3 with `connect`")),
+        ("outside http://shop.example/admin", Some("4 of 4 such requests through this rule failed in the last minute: 4 with `denied`")),
     ] {
         assert_eq!(recent(line).as_deref(), expected, "{line}");
     }

@@ -1,15 +1,21 @@
 //! The weighted backends of a route, and the endpoints that get their traffic.
 
-use proxy_rules::failure::Failure;
-use proxy_rules::snapshot::{Backend, Backends, Cluster, Endpoint, EndpointHealth, Endpoints};
-use xds_api::maille::v1::Outcome;
+use std::net::SocketAddr;
+
+use proxy_rules::failure::{DENIED, Failure};
+use proxy_rules::snapshot::{
+    Backend, Backends, Cluster, Endpoint, EndpointHealth, Endpoints, Locality, MeshAddress,
+    MeshProtocol, Protocol,
+};
+use xds_api::maille::v1::{Outcome, WhyResult};
 
 use super::trace::{Branch, percent};
 use super::{BackendTls, Sender, Walk};
 use crate::cause::{Cause, parse_cluster};
-use crate::nearest::service::{unmatched_selector, unserved_target_port};
+use crate::nearest::service::{compare_target_port, unmatched_selector};
 use controller_capabilities::{Dialect, Feature, SupportLevel};
-use controller_model::{Kind, MeshMode, Name};
+use controller_model::{Health, Kind, Mesh, MeshMode, Name};
+use controller_review::undeclared_target_port;
 use controller_xds::client_location;
 
 /// Returns the endpoints among which a proxy balances: the healthy ones if there are any, and of
@@ -36,6 +42,40 @@ fn eligible<'a>(
     let preference = |it: &Endpoint| (it.health != EndpointHealth::Healthy, it.rank);
     let best = known.clone().map(preference).min();
     known.filter(|it| Some(preference(it)) == best).collect()
+}
+
+/// Returns the registered workloads of a backend that get no traffic until they recover or leave
+/// maintenance, as the endpoints that they then become.
+fn unready_endpoints(mesh: &Mesh, cluster: &Cluster) -> Vec<Endpoint> {
+    let service = Name::new(&*cluster.namespace, &*cluster.service);
+    let as_ready = |name: &Name| {
+        let endpoint = mesh.endpoint(name, mesh.service_port(&service, cluster.port)?)?;
+        let is_absent =
+            mesh.instance(name)?.silence.is_some() || mesh.maintenance().contains_key(name);
+        if endpoint.health == Health::Healthy && !is_absent {
+            return None;
+        }
+        Some(Endpoint {
+            address: SocketAddr::new(*endpoint.addresses.first()?, endpoint.port),
+            namespace: name.namespace.as_str().into(),
+            workload: name.name.as_str().into(),
+            locality: Locality::default(),
+            priority: 0,
+            rank: 0,
+            health: EndpointHealth::Healthy,
+            weight: 1,
+            protocol: Protocol::Detect,
+            mesh: (endpoint.mesh != MeshMode::None).then(|| MeshAddress {
+                port: endpoint.mesh_port,
+                dials_application_port: endpoint.dials_application_port,
+                protocol: MeshProtocol::Native,
+                identity: endpoint.identity.as_str().into(),
+                remote: None,
+            }),
+        })
+    };
+    let workloads = mesh.workloads_of(&service);
+    workloads.iter().filter_map(as_ready).collect()
 }
 
 impl Sender {
@@ -133,7 +173,12 @@ impl Walk<'_, '_> {
                     .fail(&part, Failure::NoBackend, &rule.at("backendRefs"), text);
                 continue;
             };
-            let endpoints = eligible(&cluster, &all, sender, part.is_opaque);
+            let unready;
+            let mut endpoints = eligible(&cluster, &all, sender, part.is_opaque);
+            if endpoints.is_empty() && self.assumes_ready {
+                unready = unready_endpoints(&sender.mesh, &cluster);
+                endpoints.extend(&unready);
+            }
             let text = format!(
                 "port {}, {}, {}",
                 cluster.port,
@@ -148,6 +193,7 @@ impl Walk<'_, '_> {
             };
             let earlier = self.trace.results.len();
             self.send(sent.clone(), sender, (&cluster, &cause), &endpoints);
+            self.blame_target_port(&sent, sender, &cluster, earlier);
             // A gateway cannot tell a denied TLS handshake from an endpoint that is down.
             let is_retried = cluster.backend_tls.is_some()
                 && sender.backend_tls == BackendTls::Originates
@@ -159,6 +205,37 @@ impl Walk<'_, '_> {
                 self.trace.end(&retry, Outcome::Unknown, &cause, text);
             }
         }
+    }
+
+    /// Gives the denials among the results from `first` on a `targetPort` as their cause, if that
+    /// leads past the ports that the workloads declare and the policies open.
+    fn blame_target_port(
+        &mut self,
+        branch: &Branch,
+        sender: &Sender,
+        cluster: &Cluster,
+        first: usize,
+    ) {
+        let is_denied = |result: &WhyResult| result.error == DENIED;
+        if !self.trace.results[first..].iter().any(is_denied) {
+            return;
+        }
+        let service = Name::new(&*cluster.namespace, &*cluster.service);
+        let Some(port) = undeclared_target_port(&sender.mesh, &service, cluster.port)
+            .filter(|port| port.explains_denial(&sender.mesh))
+        else {
+            return;
+        };
+        let difference = compare_target_port(&service, &port);
+        for result in &mut self.trace.results[first..] {
+            if is_denied(result) {
+                result.object = difference.cause.object_text();
+                result.rule.clone_from(&difference.cause.rule);
+                "no policy opens this port, and no selected workload declares it, so it is probably wrong"
+                    .clone_into(&mut result.text);
+            }
+        }
+        self.list_differences(branch, |_| vec![difference]);
     }
 
     fn list_maintenance(&mut self, branch: &Branch, sender: &Sender, cluster: &Cluster) {
@@ -243,13 +320,18 @@ impl Walk<'_, '_> {
             .as_ref()
             .filter(|it| it.kind() == Kind::Service)
         {
-            if let Some(target) = unserved_target_port(&sender.mesh, &key.name, port) {
+            if let Some(undeclared) = undeclared_target_port(&sender.mesh, &key.name, port)
+                && undeclared.is_certain
+            {
+                let target = compare_target_port(&key.name, &undeclared);
                 (cause, text) = (target.cause.clone(), "no selected workload has this port");
                 self.list_differences(branch, |_| vec![target]);
             } else if !sender.mesh.endpoints(&key.name, port).is_empty() {
                 text = "no endpoint is healthy";
             } else if !sender.mesh.maintenance_in(&key.name).is_empty() {
                 text = "its hosts are in maintenance";
+            } else if selects_revoked(&sender.mesh, &key.name) {
+                text = "the identity of its workloads is revoked";
             } else {
                 cause = backend.at("selector");
                 self.list_differences(branch, |_| unmatched_selector(&sender.mesh, &key.name));
@@ -275,6 +357,16 @@ impl Walk<'_, '_> {
             |_, part, _| Some(part),
         );
     }
+}
+
+/// Returns whether a Service selects a workload that is no endpoint because it is revoked.
+fn selects_revoked(mesh: &Mesh, service: &Name) -> bool {
+    let Some(spec) = mesh.service(service) else {
+        return false;
+    };
+    let selected = mesh.select(&service.namespace, &spec.selector);
+    let mut instances = selected.iter().filter_map(|name| mesh.instance(name));
+    instances.any(|instance| mesh.revocations().contains_key(&instance.identity))
 }
 
 /// Returns the `BackendTLSPolicy` of a cluster.

@@ -5,6 +5,7 @@ mod requests;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::ControlFlow;
+use std::time::UNIX_EPOCH;
 
 use http::header::HOST;
 use proxy_rules::failure::Failure;
@@ -23,11 +24,14 @@ use crate::configs::View;
 use crate::error::PredictionError;
 use crate::nearest::gateway::{nearest_listener, nearest_route};
 use crate::nearest::route::Unrouted;
+use crate::outage::FirstProxy;
 use crate::probe::Probe;
-use crate::recent::Call;
+use crate::recent::{Call, CallDestination, RECENT};
+use controller_model::gateway::resolve;
 use controller_model::kinds::authorization_policy::Action;
 use controller_model::policies::policy_attachment::target_key;
 use controller_model::{Kind, Name, ObjectKey, in_namespace};
+use controller_xds::gateway_replicas;
 
 /// Stands for the address of a client if that is unknown (RFC 5737).
 const SOME_CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
@@ -147,12 +151,7 @@ impl Walk<'_, '_> {
         sender.is_gateway = true;
         let (cause, view) = (Cause::new(Kind::Gateway, name).at("listeners"), sender.view);
         if !self.is_hidden(&name.namespace) {
-            match &sender.client.workload {
-                Some(workload) => self.note_state(workload, view),
-                None => self
-                    .trace
-                    .warn(format!("no proxy of the Gateway {name} is running")),
-            }
+            self.note_gateway(&branch, &sender, name);
         }
         let gateway = self.configs.gateway(view, name);
         let Some(port) = gateway.as_ref().and_then(|it| it.port(probe.port)) else {
@@ -204,6 +203,9 @@ impl Walk<'_, '_> {
             listener,
             address: address.unwrap_or(SOME_CLIENT),
         };
+        if probe.is_tls && listener.protocol.terminates_tls() {
+            self.note_certificate(&branch, &edge);
+        }
         if let Some(validation) = port
             .validation(listener)
             .filter(|_| listener.protocol.terminates_tls())
@@ -257,11 +259,57 @@ impl Walk<'_, '_> {
         });
     }
 
+    /// Records the proxies of a Gateway that the user may view.
+    fn note_gateway(&mut self, branch: &Branch, sender: &Sender, name: &Name) {
+        match &sender.client.workload {
+            Some(workload) => self.note_state(workload, sender.view),
+            None => self
+                .trace
+                .warn(format!("no proxy of the Gateway {name} is running")),
+        }
+        // The replay of a flow shows no steps.
+        if self.lists_differences {
+            let replicas = gateway_replicas(self.configs.base, name);
+            let replicas = Vec::from_iter(replicas.map(|it| it.name.clone()));
+            self.trace.workloads.extend(replicas.iter().cloned());
+            self.trace.first_proxy = Some(FirstProxy::gateway(name, replicas));
+            let gateway = Some(&sender.client);
+            self.trace.call =
+                Call::at_gateway(gateway, CallDestination::Unrouted, branch.request());
+        }
+    }
+
+    /// Adds a step if clients reject all certificates of the listener. The gateway sees no request
+    /// then, so the statistics have no failure.
+    fn note_certificate(&mut self, branch: &Branch, edge: &Edge<'_>) {
+        if !self.lists_differences {
+            return;
+        }
+        let now = self.context.now.duration_since(UNIX_EPOCH);
+        let now = now.unwrap_or_default().as_secs().cast_signed();
+        let gateway = resolve(&edge.sender.mesh, &edge.gateway.name);
+        let mut listeners = gateway.iter().flat_map(|it| &it.listeners);
+        if let Some(listener) = listeners.find(|it| *it.id == *edge.listener.id)
+            && let Some(problem) = listener.certificate_problem(now)
+            && problem.fails_traffic
+            && !self.is_hidden(&listener.owner.name.namespace)
+        {
+            let cause = Cause::new(listener.owner.kind(), &listener.owner.name);
+            let text = format!("clients cannot connect: {}", problem.message);
+            self.trace.step(branch, RECENT, &cause, text);
+        }
+    }
+
     /// Records the rule by which the traffic statistics count the branch.
-    fn note_call(&mut self, branch: &Branch, rule: &str, backends: &[Backend]) {
+    fn note_call(&mut self, branch: &Branch, edge: &Edge<'_>, rule: &str, backends: &[Backend]) {
         let ports = backends.iter().filter_map(|it| parse_cluster(&it.cluster));
         let services = ports.map(|(service, _)| service).collect();
-        self.trace.call = Call::to_route(rule, services, branch.request());
+        let is_visible = !self.is_hidden(&edge.gateway.name.namespace);
+        self.trace.call = Call::at_gateway(
+            is_visible.then_some(&edge.sender.client),
+            CallDestination::Rule(rule.to_owned(), services),
+            branch.request(),
+        );
     }
 
     fn introduce_listener(&mut self, branch: &Branch, edge: &Edge<'_>) {
@@ -299,9 +347,8 @@ impl Walk<'_, '_> {
         let Some(mut branch) = self.enter_route(&mut branch, &cause, true) else {
             return;
         };
-        if let Some(backends) = &route.backends {
-            self.note_call(&branch, &route.name, &backends.backends);
-        }
+        let backends = route.backends.as_ref().map_or(&[][..], |it| &it.backends);
+        self.note_call(&branch, edge, &route.name, backends);
         let target = cause.object.as_ref().unwrap_or(&edge.gateway);
         for (policy, target) in [
             (&edge.listener.policy, &edge.gateway),

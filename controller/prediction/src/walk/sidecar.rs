@@ -6,65 +6,17 @@ use proxy_rules::failure::Failure;
 use proxy_rules::snapshot::{Listener, Routes};
 use xds_api::maille::v1::Outcome;
 
+use super::dns::{Destination, destination};
 use super::route::Routed;
 use super::trace::Branch;
 use super::{Sender, Walk};
 use crate::cause::{Cause, parse_name};
+use crate::client::{ADDRESS, HOST, selector};
 use crate::nearest::route::{Unrouted, nearest_route};
 use crate::nearest::service::missing_port;
 use crate::probe::Probe;
-use crate::recent::Call;
-use controller_model::peering::import_name;
+use crate::recent::{Call, CallDestination};
 use controller_model::{Kind, Mesh, MeshMode, Name, ObjectKey};
-
-/// What a host names.
-pub(super) enum Destination {
-    /// A Service, which need not exist.
-    Service(Name),
-    Address(IpAddr),
-    Outside,
-}
-
-impl Destination {
-    pub(super) fn is_outside(&self) -> bool {
-        matches!(self, Self::Outside)
-    }
-}
-
-/// Resolves a host as the DNS of the mesh and of Kubernetes do.
-pub(super) fn destination(sender: &Sender, probe: &Probe) -> Destination {
-    let mesh = &*sender.mesh;
-    let service = |name: &str, namespace: &str| Destination::Service(Name::new(namespace, name));
-    let is_namespace = |name: &str| {
-        mesh.is_k8s_namespace(name) || mesh.first_in_namespace(Kind::Service, name).is_some()
-    };
-    if let Some(name) = &probe.service {
-        return Destination::Service(name.clone());
-    }
-    if let Ok(address) = probe.host.parse() {
-        return Destination::Address(address);
-    }
-    match Vec::from_iter(probe.host.split('.'))[..] {
-        _ if probe.is_external => Destination::Outside,
-        [name] => service(name, &sender.client.namespace),
-        [name, namespace, "svc", "clusterset", "local"] => {
-            Destination::Service(import_name(&Name::new(namespace, name)))
-        }
-        [name, namespace, "mesh"]
-        | [name, namespace, "svc"]
-        | [name, namespace, "svc", "cluster", "local"] => service(name, namespace),
-        [name, namespace] | [name, namespace, "svc", ..] if is_namespace(namespace) => {
-            service(name, namespace)
-        }
-        [pod, _, namespace] | [pod, _, namespace, "svc", ..] => {
-            let address = mesh
-                .instance(&Name::new(namespace, pod))
-                .and_then(|it| it.ip_addresses().next());
-            address.map_or(Destination::Outside, Destination::Address)
-        }
-        _ => Destination::Outside,
-    }
-}
 
 /// Returns the addresses that the clients of a headless Service dial.
 fn headless_addresses(mesh: &Mesh, service: &Name, probe: &Probe) -> Vec<SocketAddr> {
@@ -119,6 +71,9 @@ impl Walk<'_, '_> {
         if !probe.is_external && of_pod.is_some_and(|it| self.is_hidden(it)) {
             return self.trace.hide(&branch);
         }
+        if let Destination::Member(service, address) = &destination {
+            return self.dial_member(branch, sender, probe, (service, *address));
+        }
         if let Destination::Service(name) = &destination {
             let has_own_routes = !self.is_hidden(&client.namespace)
                 && sender.mesh.has_consumer_routes(&client.namespace, name);
@@ -136,7 +91,7 @@ impl Walk<'_, '_> {
             Destination::Address(address) => {
                 Some(format!("out/{}", SocketAddr::new(*address, port)))
             }
-            Destination::Outside => None,
+            Destination::Member(..) | Destination::Outside => None,
         };
         let mut listener =
             name.and_then(|it| self.configs.listener(sender.view, &it, &client.namespace));
@@ -144,6 +99,13 @@ impl Walk<'_, '_> {
             return self.miss_service(branch, sender, probe, name);
         }
         if listener.is_none() {
+            let kind = if destination.is_outside() {
+                HOST
+            } else {
+                ADDRESS
+            };
+            let server = CallDestination::Server(selector("", kind, &probe.host));
+            self.trace.call = Call::of_client(&sender.mesh, client, server, branch.request());
             let Some(name) = self.egress(&mut branch, sender, probe) else {
                 return;
             };
@@ -172,7 +134,7 @@ impl Walk<'_, '_> {
             let service = Name::new(&*found.namespace, &*found.service);
             let address = match destination {
                 Destination::Address(ip) => Some(SocketAddr::new(ip, port)),
-                Destination::Service(_) | Destination::Outside => None,
+                _ => None,
             };
             if self.leaves_scope(&branch, sender, &service, address) {
                 return;
@@ -187,6 +149,30 @@ impl Walk<'_, '_> {
                 "the destination does not exist",
             ),
         }
+    }
+
+    /// Follows traffic to the DNS name of one workload of a Service.
+    fn dial_member(
+        &mut self,
+        branch: Branch,
+        sender: &Sender,
+        probe: &Probe,
+        (service, address): (&Name, Option<IpAddr>),
+    ) {
+        if self.is_hidden(&service.namespace) {
+            return self.trace.hide(&branch);
+        }
+        let Some(address) = address else {
+            let text = "none of its workloads has this name; for a pod with a `hostname` of its own, use the pod's name";
+            self.trace
+                .end(&branch, Outcome::Unknown, &Cause::service(service), text);
+            return;
+        };
+        let probe = Probe {
+            host: address.to_string(),
+            ..probe.clone()
+        };
+        self.leave_client(branch, sender, &probe);
     }
 
     fn dial_pods(
@@ -219,7 +205,10 @@ impl Walk<'_, '_> {
         let mut text = "it does not exist".to_owned();
         if self.is_hidden(&name.namespace) {
             return self.trace.hide(&branch);
-        } else if sender.mesh.service(name).is_some() {
+        }
+        let port = CallDestination::Service(format!("{name}:{}", probe.port));
+        self.trace.call = Call::of_client(&sender.mesh, &sender.client, port, branch.request());
+        if sender.mesh.service(name).is_some() {
             (cause, text) = (cause.at("ports"), format!("it has no port {}", probe.port));
             self.list_differences(&branch, |_| missing_port(&sender.mesh, name, probe.port));
         } else if sender.mesh.is_k8s_namespace(&name.namespace) && probe.service.is_none() {
@@ -239,8 +228,15 @@ impl Walk<'_, '_> {
     fn call(&mut self, mut branch: Branch, sender: &Sender, listener: &Listener, probe: &Probe) {
         let client = &sender.client;
         let service = Name::new(&*listener.namespace, &*listener.service);
-        let target = format!("{service}:{}", listener.port);
-        self.trace.call = Call::to_service(&sender.mesh, client, target, branch.request());
+        // The listener of a pod without a headless Service has the pod's name.
+        let called = match sender.mesh.service(&service) {
+            Some(_) => CallDestination::Service(format!("{service}:{}", listener.port)),
+            None => {
+                let kind = Kind::Workload.name();
+                CallDestination::Server(selector(&service.namespace, kind, &service.name))
+            }
+        };
+        self.trace.call = Call::of_client(&sender.mesh, client, called, branch.request());
         let own = listener
             .routes
             .as_deref()

@@ -12,6 +12,7 @@ use serde::Serialize;
 use xds_api::maille::v1::{Outcome, WhyHeader, WhyResult, WhyStep};
 
 use crate::cause::Cause;
+use crate::outage::FirstProxy;
 use crate::recent::Call;
 use crate::tokens::{RequiredTokens, Verifications};
 use crate::unknowns::Unknowns;
@@ -102,6 +103,7 @@ pub(crate) struct Trace {
     pub(crate) undecided: Vec<String>,
     pub(crate) required_tokens: RequiredTokens,
     pub(crate) call: Option<Call>,
+    pub(crate) first_proxy: Option<FirstProxy>,
     /// The workloads whose proxies handle the traffic.
     pub(crate) workloads: BTreeSet<Name>,
 }

@@ -100,6 +100,16 @@ async fn check_broken_listeners_are_reported(fixture: &Fixture) -> anyhow::Resul
     let words = ["Gateway shop/edge", "expired at 2020-01-01", "shop/site"];
     checker.fails("objects-work", &words).await?;
     has_metric("expiring_listeners 1").await?;
+    let asked = format!("why https://{HOST}:{}/", fixture.https.address.port());
+    let answer = fixture
+        .admin()
+        .run(&format!("{asked} --expect allow"))
+        .await?;
+    let last = answer.stdout.lines().last().unwrap_or_default();
+    ensure!(
+        last.starts_with("recent") && last.contains(words[1]),
+        "{answer:?}"
+    );
     fixture.delete("Secret", NAMESPACE, SECRET).await?;
     let words = ["`https` serves no client", "shop/site does not exist"];
     checker.fails("objects-work", &words).await?;

@@ -1,15 +1,16 @@
 //! `maille stat`, `edges` and `tap` show a gateway's requests.
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use maille_tests::cluster::Cluster;
 use maille_tests::gateway::{http_route, prefix_rule};
-use maille_tests::mesh::{NAMESPACE, object_in, service};
+use maille_tests::mesh::{HOST, NAMESPACE, object_in, service};
 use maille_tests::{subset, wait};
 use serde_json::json;
 
 use super::fixture::{Fixture, TIMEOUT};
 use crate::traffic::dashboard::Dashboard;
 use crate::traffic::live::LiveCommand;
+use maille_tests::check::Checker;
 
 pub(super) async fn check_commands_show_the_gateway(fixture: &Fixture) -> anyhow::Result<()> {
     // No other request goes to this Service, so its counts are exact.
@@ -94,4 +95,44 @@ async fn every_view_names_a_backend_that_lost_its_grant() -> anyhow::Result<()> 
         anyhow::Ok(())
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backend_that_denies_the_gateway_and_a_dead_gateway_are_named() -> anyhow::Result<()> {
+    let interval = |config: &mut serde_json::Value| config["loadReportSeconds"] = json!(1);
+    let mut fixture = Fixture::start(Cluster::bootstrap_with(1, interval).await?, &["one"]).await?;
+    let (admin, cluster) = (fixture.admin(), &fixture.mesh.cluster);
+    let asked = format!("why http://{HOST}:{}/", fixture.http.address.port());
+    let await_recent = async |expected: &str, result: &str| {
+        wait::until_slow(expected, TIMEOUT, async || {
+            let text = admin
+                .run(&format!("{asked} --expect {result}"))
+                .await?
+                .stdout;
+            let mut recent = text.lines().filter(|it| it.starts_with("recent"));
+            ensure!(recent.any(|it| it.contains(expected)), "{text}");
+            anyhow::Ok(())
+        })
+        .await
+    };
+
+    let spec =
+        json!({"targetRef": {"name": "one"}, "rules": [{"from": [{"namespaces": ["bank"]}]}]});
+    let policy = object_in(NAMESPACE, "AuthorizationPolicy", "one", &spec);
+    let written = cluster.cli_with_file(&["apply"], &policy).await?;
+    let cause = "port 80 of Service shop/one, which denies Gateway shop/edge";
+    ensure!(written.stderr.contains(cause), "{written:?}");
+    fixture.http.await_status("GET /", 403).await?;
+    let checker = Checker::for_hosts(cluster);
+    checker.fails("objects-work", &[cause]).await?;
+    await_recent("with `denied`", "deny").await?;
+    admin.run("delete authorizationpolicy one").await?;
+    checker.passes("objects-work").await?;
+
+    let gateway = fixture.proxy.process.take();
+    gateway
+        .context("the gateway is not running")?
+        .kill()
+        .await?;
+    await_recent("Gateway shop/edge: no proxy", "allow").await
 }

@@ -225,7 +225,30 @@ async fn diff_lists_the_flows_that_a_change_affects() -> anyhow::Result<()> {
         ensure!(subset::matches(&answer, &expected), "{change}: {answer:#}");
         ensure!(answer["traffic"]["changes"][0]["rate"].as_f64() > Some(0.0));
     }
-    Ok(())
+
+    // The client keeps its identity, although its `Workload` now stands for no proxy.
+    let sidecar = fixture
+        .sidecars
+        .get_mut("web")
+        .and_then(|it| it.process.take());
+    sidecar
+        .context("the client is not running")?
+        .stop(TIMEOUT)
+        .await?;
+    let of_shop =
+        json!({"rules": [{"from": [{"namespaces": ["shop"]}], "to": [{"methods": ["GET"]}]}]});
+    let file = write(&fixture, &[for_api("AuthorizationPolicy", of_shop)])?;
+    wait::until_slow("`diff` marks the stopped client", TIMEOUT, async || {
+        let text = user
+            .run(&format!("diff -f {}", file.display()))
+            .await?
+            .stdout;
+        let denied = Vec::from_iter(text.lines().filter(|it| it.starts_with("denied")));
+        let is_marked = |row: &str| row.contains("shop/web (stopped)") && row.contains("POST");
+        ensure!(matches!(denied[..], [row] if is_marked(row)), "{text}");
+        Ok(())
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -135,7 +135,7 @@ impl Walk<'_, '_> {
                 )),
             };
             if is_certain {
-                self.note_call(&branch, &route.name, route.backends());
+                self.note_call(&branch, edge, &route.name, route.backends());
             }
             if let Some(mut taken) = self.enter_route(&mut branch, &routed.cause, is_certain)
                 && self
