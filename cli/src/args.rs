@@ -22,6 +22,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 use cli_core::args::connection::{ControllerArgs, KubernetesArgs};
+use cli_core::args::resource::Resource;
 use cli_core::failure::EXIT_CODES;
 use cli_core::printer::{Format, FormatParser};
 
@@ -228,7 +229,12 @@ impl Command {
             | Command::Get(objects::Get {
                 selection, scope, ..
             }) if selection.files.is_empty() => Some(&mut scope.namespace),
-            Command::Proxy(args) => Some(&mut args.namespace),
+            Command::Proxy(args) => {
+                if let Some(pod) = &mut args.pod {
+                    move_namespace(pod, &mut args.namespace);
+                }
+                Some(&mut args.namespace)
+            }
             Command::Why(args) => {
                 args.default_namespace.clone_from(&args.namespace);
                 Some(&mut args.default_namespace)
@@ -250,9 +256,21 @@ impl Command {
                 action:
                     hosts::MaintenanceAction::Start { host, .. }
                     | hosts::MaintenanceAction::End { host },
-            }) => Some(&mut host.namespace),
+            }) => {
+                move_namespace(&mut host.name, &mut host.namespace);
+                Some(&mut host.namespace)
+            }
             _ => None,
         }
+    }
+}
+
+/// Moves the namespace of `NAMESPACE/[KIND/]NAME` to the command's.
+fn move_namespace(name: &mut String, namespace: &mut String) {
+    if let Some((first, rest)) = name.split_once('/')
+        && Resource::parse_named(name).is_ok_and(|it| it.namespace.as_deref() == Some(first))
+    {
+        (*namespace, *name) = (first.to_owned(), rest.to_owned());
     }
 }
 
@@ -261,6 +279,20 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
+
+    #[test]
+    fn a_pod_or_a_host_may_have_its_namespace() {
+        for (typed, expected) in [
+            ("web-1", ["web-1", "here"]),
+            ("deploy/web", ["deploy/web", "here"]),
+            ("shop/web-1", ["web-1", "shop"]),
+            ("shop/deploy/web", ["deploy/web", "shop"]),
+        ] {
+            let [mut name, mut namespace] = [typed, "here"].map(str::to_owned);
+            move_namespace(&mut name, &mut namespace);
+            assert_eq!([name, namespace], expected);
+        }
+    }
 
     #[test]
     fn the_command_line_is_consistent() {

@@ -26,6 +26,7 @@ use cli_core::printer::Printer;
 
 use crate::args::install::UpgradeAction;
 use crate::args::{Arguments, Command};
+use crate::names;
 use objects::{apply, delete, describe, diff, explain, get, rollout};
 use observe::{authz, edges, routes, stat, tap, top};
 use operate::{ca, finalize, maintenance, members, snapshot, status, token};
@@ -55,7 +56,15 @@ pub async fn run(mut arguments: Arguments) -> Outcome {
             "default".to_owned()
         };
     }
-    let open = async || Cluster::open(&options, kubernetes).await;
+    let mut opened = None;
+    if names::shows_traffic(&arguments.command) {
+        let cluster = opened.insert(Cluster::open(&options, kubernetes).await?);
+        names::resolve_arguments(&mut arguments.command, cluster).await?;
+    }
+    let open = async || match &opened {
+        Some(cluster) => Ok(cluster.clone()),
+        None => Cluster::open(&options, kubernetes).await,
+    };
     match &arguments.command {
         Command::Dev(args) => cli_demo::run(args, printer).await,
         Command::DevJanitor(args) => cli_demo::janitor::wait_and_clean(args).await,

@@ -12,6 +12,7 @@ pub mod args;
 mod inject;
 mod claims;
 mod selectors;
+mod names;
 
 mod convergence;
 mod peer_trust;

@@ -99,7 +99,7 @@ fn validate(arguments: &Arguments, ignores_namespace: bool) -> Result<(), String
         Command::Describe(describe) => describe.selection.targets().map(drop),
         Command::Delete(delete) => {
             let selection = &delete.selection;
-            let lacks_name = selection.targets()?.iter().any(|(_, name)| name.is_empty());
+            let lacks_name = selection.targets()?.iter().any(|it| it.name.is_empty());
             if lacks_name && selection.selector.is_empty() {
                 return Err("specify the NAME of the object to delete, or --selector".to_owned());
             }

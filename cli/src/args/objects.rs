@@ -94,6 +94,9 @@ pub struct Diff {
     /// no method and path.
     #[arg(short = 't', long, value_name = "DURATION", default_value = "15m", value_parser = super::traffic::parse_window)]
     pub time_window: u32,
+    /// Also show the changes to each xDS resource. `-o json` always has them.
+    #[arg(long)]
+    pub xds: bool,
 }
 
 /// `maille rollout`

@@ -14,8 +14,8 @@ use xds_api::traffic::{ERROR_REASONS, HISTORY_SECONDS, MAX_TAP_EVENTS_PER_SECOND
 #[derive(Args, Debug)]
 pub struct Stat {
     /// The kind to group by: service, deployment, statefulset, daemonset, job, pod, workload or
-    /// namespace. Append `/NAME` to show only one.
-    #[arg(value_name = "KIND[/NAME]", default_value = "service", value_parser = Resource::parse_kind_and_name)]
+    /// namespace. Append `/NAME` to show only one, or give any name that --to accepts.
+    #[arg(value_name = "KIND[/NAME]", default_value = "service", value_parser = Resource::parse_target)]
     pub what: Resource,
     #[command(flatten)]
     pub scope: NamespaceArgs,
@@ -126,7 +126,7 @@ pub struct TapSelection {
     #[arg(long)]
     pub direction: Option<Direction>,
     /// Show only these results, comma-separated: an HTTP status (503), a class (5xx), a gRPC status
-    /// (UNAVAILABLE), or `error` for any failure.
+    /// (UNAVAILABLE), or `error` for all that `maille stat` lists as errors.
     #[arg(long, value_delimiter = ',', value_parser = StatusFilter::parse)]
     pub status: Vec<StatusFilter>,
     /// Show only traffic that a proxy failed or denied for this reason. For a named resource, also

@@ -4,14 +4,15 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use cli_core::args::resource::{Resource, ResourceKind};
+use cli_core::args::resource::{Resource, parse_address};
 use serde_json::Value;
 
 /// `maille why`
 #[derive(Args, Debug)]
 pub struct Why {
     /// The destination, such as http://api.shop/orders, https://shop.example/ or
-    /// tcp://db.shop:5432. The scheme is http, https, grpc, tcp or tls.
+    /// tcp://db.shop:5432. The scheme is http, https, grpc, tcp or tls. A server may also be
+    /// named as other commands print it, such as shop/api:80/orders or shop/deploy/api.
     #[arg(value_name = "URL")]
     pub url: String,
     /// The client: [NAMESPACE/][KIND/]NAME such as deploy/web, a SPIFFE ID, or the IP address of a
@@ -39,7 +40,7 @@ pub struct Why {
     #[arg(short = 'R', long)]
     pub recursive: bool,
     /// Exit with 1 unless all of the traffic certainly has this result. Only a policy denies: a
-    /// request without a route is neither allowed nor denied.
+    /// request without a route is neither allowed nor denied. Unready endpoints count as ready.
     #[arg(long, value_name = "RESULT")]
     pub expect: Option<Expectation>,
     /// The namespace of names and objects that specify none.
@@ -78,16 +79,10 @@ impl Sender {
         if text.starts_with("spiffe:") {
             return Ok(Self::Identity(text.to_owned()));
         }
-        if let Ok(address) = text.parse() {
+        if let Some(address) = parse_address(text) {
             return Ok(Self::Address(address));
         }
         let resource = Resource::parse_named(text)?;
-        if matches!(
-            resource.kind,
-            Some(ResourceKind::Namespace | ResourceKind::Service)
-        ) {
-            return Err("a client is a workload or its owner, such as `deploy/web`".to_owned());
-        }
         Ok(Self::Workload(resource))
     }
 }

@@ -9,7 +9,7 @@ use tonic::{Response, Status};
 use xds_api::generated::maille::v1 as api;
 
 use super::manifests;
-use crate::args::selection::Selection;
+use crate::args::selection::{Selection, Target};
 use crate::args::selector::Selector;
 use crate::util::suggest::closest_match;
 
@@ -39,9 +39,11 @@ impl ObjectQuery {
         let requests = if selection.files.is_empty() {
             let targets = selection.targets();
             let targets = targets.map_err(|message| Failure::new(Exit::Usage, message))?;
-            let request = |(kind, name): (&str, &str)| api::GetRequest {
-                kind: kind.to_owned(),
-                name: name.to_owned(),
+            let request = |target: Target<'_>| api::GetRequest {
+                kind: target.kind.to_owned(),
+                name: target.name.to_owned(),
+                namespace: target.namespace.unwrap_or(&base.namespace).to_owned(),
+                all_namespaces: base.all_namespaces && target.namespace.is_none(),
                 ..base.clone()
             };
             targets.into_iter().map(request).collect()

@@ -10,6 +10,7 @@ mod envoy;
 mod fixture;
 pub(crate) mod live;
 mod load;
+mod names;
 mod open_requests;
 mod reasons;
 mod routes;

@@ -10,10 +10,11 @@ use super::resource::Resource;
 #[derive(Args, Clone, Debug)]
 pub struct PeerArgs {
     /// Show only traffic from this resource: [NAMESPACE/][KIND/]NAME, such as `deploy/web`,
-    /// `shop/web` or `ns/shop`.
+    /// `shop/web` or `ns/shop`, or a DNS name, an IP address or a SPIFFE ID.
     #[arg(long, value_name = "RESOURCE", value_parser = Resource::parse_named)]
     pub from: Option<Resource>,
-    /// Show only traffic to this resource, in the same form. Without a kind, it is a Service.
+    /// Show only traffic to this resource, in the same form. Without a kind, a Service comes
+    /// before a workload.
     #[arg(long, value_name = "RESOURCE", value_parser = Resource::parse_named)]
     pub to: Option<Resource>,
 }

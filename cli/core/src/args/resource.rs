@@ -1,6 +1,12 @@
-//! The resources that traffic commands select: `deploy/web`, `svc/api`, `ns/shop`.
+//! The resources that traffic commands select: `deploy/web`, `svc/api`, `ns/shop`, and every other
+//! name that a command prints or that DNS resolves.
 
+use std::net::{IpAddr, SocketAddr};
+
+use xds_api::gateway::service_account;
 use xds_api::maille::v1::TrafficSelector;
+use xds_api::peering::IMPORT_SUFFIX;
+use xds_api::spiffe::SpiffeId;
 
 /// A kind of resource by which traffic can be selected and grouped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,10 +19,18 @@ pub enum ResourceKind {
     Workload,
     /// The controller of pods, with its Kubernetes kind.
     Owner(&'static str),
+    /// An identity, named `<account>[@<trust domain>]`.
+    ServiceAccount,
+    /// The proxies of a Gateway.
+    Gateway,
+    /// An IP address, in or outside the mesh.
+    Address,
+    /// A server outside the mesh, by its DNS name.
+    Host,
 }
 
 /// Each kind's names, as kubectl accepts them. The plural is accepted too.
-const KINDS: [(&[&str], ResourceKind); 10] = [
+const KINDS: [(&[&str], ResourceKind); 12] = [
     (&["namespace", "ns"], ResourceKind::Namespace),
     (&["service", "svc"], ResourceKind::Service),
     (&["pod", "po"], ResourceKind::Pod),
@@ -27,10 +41,13 @@ const KINDS: [(&[&str], ResourceKind); 10] = [
     (&["job"], ResourceKind::Owner("Job")),
     (&["replicaset", "rs"], ResourceKind::Owner("ReplicaSet")),
     (&["rollout"], ResourceKind::Owner("Rollout")),
+    (&["serviceaccount", "sa"], ResourceKind::ServiceAccount),
+    (&["gateway", "gtw"], ResourceKind::Gateway),
 ];
 
 impl ResourceKind {
-    fn parse(word: &str) -> Option<Self> {
+    /// Parses a kind's singular, plural or short name.
+    pub fn parse(word: &str) -> Option<Self> {
         let word = word.to_ascii_lowercase();
         let is_name = |name: &&str| *name == word || word.strip_suffix('s') == Some(name);
         let found = KINDS.iter().find(|(names, _)| names.iter().any(is_name));
@@ -45,6 +62,10 @@ impl ResourceKind {
             Self::Pod => "Pod",
             Self::Workload => "Workload",
             Self::Owner(kind) => kind,
+            Self::ServiceAccount => "ServiceAccount",
+            Self::Gateway => "Gateway",
+            Self::Address => "Address",
+            Self::Host => "Host",
         }
     }
 }
@@ -63,66 +84,117 @@ pub struct Resource {
 }
 
 impl Resource {
-    /// Parses `[NAMESPACE/][KIND/]NAME`.
+    /// Creates a named resource. Without a namespace, it is in the command's.
+    pub fn new(namespace: Option<&str>, kind: Option<ResourceKind>, name: &str) -> Self {
+        Self {
+            namespace: namespace.map(str::to_owned),
+            kind,
+            name: Some(name.to_owned()),
+            kind_word: None,
+        }
+    }
+
+    /// Parses `[NAMESPACE/][KIND/]NAME`, a SPIFFE ID, an IP address or a DNS name. A port after the
+    /// name is skipped.
     pub fn parse_named(text: &str) -> Result<Self, String> {
+        if text.starts_with("spiffe:") {
+            return Self::parse_identity(text).ok_or_else(|| {
+                "expected a workload's identity: spiffe://DOMAIN/ns/NAMESPACE/sa/ACCOUNT".to_owned()
+            });
+        }
+        if let Some(address) = parse_address(text) {
+            return Ok(Self::of_address(address));
+        }
+        let text = match text.rsplit_once(':') {
+            Some((name, port)) if port.parse::<u16>().is_ok() => name,
+            _ => text,
+        };
         let parts: Vec<&str> = text.split('/').collect();
         let (namespace, word, name) = match parts[..] {
             _ if parts.contains(&"") => return Err("a name is missing".to_owned()),
-            [name] => (None, None, name),
-            [word, name] if ResourceKind::parse(word).is_some() => (None, Some(word), name),
+            [name] => return Ok(Self::parse_dns(name).unwrap_or(Self::new(None, None, name))),
+            [word, name] if parse_kind(word).is_ok() => (None, Some(word), name),
             [namespace, name] => (Some(namespace), None, name),
             [namespace, word, name] => (Some(namespace), Some(word), name),
             _ => return Err("expected [NAMESPACE/][KIND/]NAME, such as `deploy/web`".to_owned()),
         };
         Ok(Self {
-            namespace: namespace.map(str::to_owned),
-            kind: word.map(parse_kind).transpose()?,
-            name: Some(name.to_owned()),
             kind_word: word.filter(|_| namespace.is_none()).map(str::to_owned),
+            ..Self::new(namespace, word.map(parse_kind).transpose()?, name)
         })
     }
 
-    /// Parses `KIND` or `KIND/NAME`.
-    pub fn parse_kind_and_name(text: &str) -> Result<Self, String> {
-        let (word, name) = match text.split_once('/') {
-            Some((_, "")) => return Err("missing name after `/`".to_owned()),
-            Some((word, name)) => (word, Some(name.to_owned())),
-            None => (text, None),
-        };
-        Ok(Self {
-            kind: Some(parse_kind(word)?),
-            name,
-            ..Self::default()
-        })
-    }
-
-    /// Parses `KIND`, `KIND/NAME` or the name of a workload or an owner.
+    /// Parses `KIND`, or a name as [`Self::parse_named`] does.
     pub fn parse_target(text: &str) -> Result<Self, String> {
-        if text.contains('/') || ResourceKind::parse(text).is_some() {
-            Self::parse_kind_and_name(text)
-        } else {
-            Self::parse_named(text)
+        match ResourceKind::parse(text) {
+            Some(kind) => Ok(Self {
+                kind: Some(kind),
+                ..Self::default()
+            }),
+            None => Self::parse_named(text),
         }
     }
 
-    /// Returns this resource, with `kind` if the user gave none.
-    #[must_use]
-    pub(crate) fn or_kind(&self, kind: ResourceKind) -> Self {
-        Self {
-            kind: self.kind.or(Some(kind)),
-            ..self.clone()
+    fn parse_identity(text: &str) -> Option<Self> {
+        let id: SpiffeId = text.parse().ok()?;
+        let name = format!("{}@{}", id.service_account()?, id.trust_domain());
+        let kind = Some(ResourceKind::ServiceAccount);
+        Some(Self::new(Some(id.namespace()?), kind, &name))
+    }
+
+    fn of_address(address: IpAddr) -> Self {
+        Self::new(None, Some(ResourceKind::Address), &address.to_string())
+    }
+
+    /// Parses a DNS name whose suffix shows what it names.
+    fn parse_dns(host: &str) -> Option<Self> {
+        let host = host.trim_end_matches('.').to_ascii_lowercase();
+        let named = |namespace, kind, name| Some(Self::new(Some(namespace), Some(kind), name));
+        match Vec::from_iter(host.split('.'))[..] {
+            [name, namespace, "svc", "clusterset", "local"] => {
+                let name = format!("{name}{IMPORT_SUFFIX}");
+                Some(Self::new(
+                    Some(namespace),
+                    Some(ResourceKind::Service),
+                    &name,
+                ))
+            }
+            [name, namespace, "mesh"] | [name, namespace, "svc", ..] => {
+                named(namespace, ResourceKind::Service, name)
+            }
+            [label, _, "pod", ..] => dashed_address(label).map(Self::of_address),
+            [name, "instance", _, namespace, "mesh"] | [name, _, namespace, "svc", ..] => {
+                let address = dashed_address(name).map(Self::of_address);
+                address.or_else(|| named(namespace, ResourceKind::Pod, name))
+            }
+            _ => None,
         }
     }
 
     /// Builds the selector. `namespace` is the command's, and is empty for all namespaces.
     pub fn selector(&self, namespace: &str) -> TrafficSelector {
-        let name = self.name.clone().unwrap_or_default();
+        let mut name = self.name.clone().unwrap_or_default();
         let kind = match self.kind {
             Some(ResourceKind::Namespace) => {
                 return TrafficSelector {
                     namespace: name,
                     ..TrafficSelector::default()
                 };
+            }
+            Some(kind @ (ResourceKind::Address | ResourceKind::Host)) => {
+                return TrafficSelector {
+                    namespace: String::new(),
+                    kind: kind.name().to_owned(),
+                    name,
+                };
+            }
+            Some(ResourceKind::Gateway) => {
+                name = self
+                    .name
+                    .as_deref()
+                    .map(service_account)
+                    .unwrap_or_default();
+                ResourceKind::ServiceAccount.name()
             }
             Some(ResourceKind::Pod) => ResourceKind::Workload.name(),
             Some(kind) => kind.name(),
@@ -136,8 +208,22 @@ impl Resource {
     }
 }
 
+/// Parses an IP address, with or without a port.
+pub fn parse_address(text: &str) -> Option<IpAddr> {
+    let with_port = || text.parse().ok().map(|it: SocketAddr| it.ip());
+    text.parse().ok().or_else(with_port)
+}
+
+/// Parses an address that Kubernetes has written as a DNS label, such as `10-0-0-1`.
+fn dashed_address(label: &str) -> Option<IpAddr> {
+    let mut spellings = [".", ":"].into_iter();
+    spellings.find_map(|separator| label.replace('-', separator).parse().ok())
+}
+
+/// Parses a kind, which may have its API group, as in the output of `-o name`.
 fn parse_kind(word: &str) -> Result<ResourceKind, String> {
-    ResourceKind::parse(word).ok_or_else(|| {
+    let (kind, _group) = word.split_once('.').unwrap_or((word, ""));
+    ResourceKind::parse(kind).ok_or_else(|| {
         let names = KINDS.map(|(names, _)| names[0]).join(", ");
         format!("unknown kind {word:?}; use one of {names}, optionally followed by `/NAME`")
     })
@@ -176,7 +262,29 @@ mod tests {
         check(parse("sts"), "here|StatefulSet|");
         check(parse("svc/api"), "here|Service|api");
         check(parse("api"), "here||api");
-        check(parse("deplyo/api"), "unknown kind \"deplyo\"");
-        check(Resource::parse_kind_and_name("api"), "unknown kind \"api\"");
+        check(parse("shop/svc/api"), "shop|Service|api");
+        check(parse("shop/deplyo/api"), "unknown kind \"deplyo\"");
+    }
+
+    #[test]
+    #[rustfmt::skip]
+    fn printed_names_and_dns_names_are_understood() {
+        for (text, expected) in [
+            ("shop/api:80", "shop||api"),
+            ("shop/sa/web@east.mesh", "shop|ServiceAccount|web@east.mesh"),
+            ("spiffe://east.mesh/ns/shop/sa/web", "shop|ServiceAccount|web@east.mesh"),
+            ("deployment.apps/web", "here|Deployment|web"),
+            ("gateway/edge", "here|ServiceAccount|edge-maille"),
+            ("10.0.0.1:8080", "|Address|10.0.0.1"),
+            ("fd00::80", "|Address|fd00::80"),
+            ("api.shop.mesh.", "shop|Service|api"),
+            ("api.shop.svc.cluster.local:80", "shop|Service|api"),
+            ("api.shop.svc.clusterset.local", "shop|Service|api.clusterset"),
+            ("db-0.db.shop.svc.cluster.local", "shop|Workload|db-0"),
+            ("api-1.instance.api.shop.mesh", "shop|Workload|api-1"),
+            ("10-0-0-1.shop.pod.cluster.local", "|Address|10.0.0.1"),
+        ] {
+            check(Resource::parse_named(text), expected);
+        }
     }
 }

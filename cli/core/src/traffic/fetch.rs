@@ -9,7 +9,6 @@ use xds_api::maille::v1::{
 
 use crate::args::filter::PeerArgs;
 use crate::args::namespace::NamespaceArgs;
-use crate::args::resource::ResourceKind;
 use crate::cluster::{Client, Cluster};
 use crate::failure::Outcome;
 use crate::printer::{Printer, eprint, pluralize};
@@ -32,11 +31,7 @@ pub fn scope_namespace(scope: &NamespaceArgs) -> &str {
 
 /// Returns the selectors of `--from` and `--to`.
 pub fn selectors(peers: &PeerArgs, namespace: &str) -> [Option<TrafficSelector>; 2] {
-    let to = peers
-        .to
-        .as_ref()
-        .map(|to| to.or_kind(ResourceKind::Service));
-    [&peers.from, &to].map(|peer| peer.as_ref().map(|peer| peer.selector(namespace)))
+    [&peers.from, &peers.to].map(|peer| peer.as_ref().map(|peer| peer.selector(namespace)))
 }
 
 /// Runs a query for a table. If there is no traffic yet but sidecars could report some, waits for

@@ -6,6 +6,8 @@ use serde::Serialize;
 use xds_api::maille::v1::party::Kind;
 use xds_api::maille::v1::{Mesh, Party, TrafficSelector};
 
+use crate::args::resource::ResourceKind;
+
 /// One end of some traffic.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct PartyView {
@@ -105,6 +107,8 @@ impl fmt::Display for PartyView {
             Self::SERVICE => write!(out, "{namespace}/svc/{name}"),
             "ServiceAccount" => write!(out, "{namespace}/sa/{name}"),
             "Deployment" => write!(out, "{namespace}/deploy/{name}"),
+            // A name without a kind selects an owner of any kind.
+            kind if ResourceKind::parse(kind).is_none() => write!(out, "{namespace}/{name}"),
             kind => write!(out, "{namespace}/{}/{name}", kind.to_lowercase()),
         }
     }
@@ -113,4 +117,33 @@ impl fmt::Display for PartyView {
 /// Returns whether a party has a sidecar or is a proxyless gRPC application.
 pub fn is_meshed(party: Option<&Party>) -> bool {
     party.is_some_and(|party| party.mesh() != Mesh::None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::resource::Resource;
+
+    #[test]
+    fn a_printed_party_is_accepted_as_an_argument() {
+        for (kind, namespace, name, parsed_kind) in [
+            ("Workload", "shop", "web-1", ""),
+            ("Service", "shop", "api", "Service"),
+            ("ServiceAccount", "shop", "web@east.mesh", "ServiceAccount"),
+            ("Deployment", "shop", "web", "Deployment"),
+            ("StatefulSet", "shop", "db", "StatefulSet"),
+            ("Job", "shop", "backup", "Job"),
+            ("CloneSet", "shop", "web", ""),
+            ("Address", "", "192.0.2.7", "Address"),
+        ] {
+            let printed = PartyView::new(kind, namespace, name).to_string();
+            let expected = TrafficSelector {
+                namespace: namespace.to_owned(),
+                kind: parsed_kind.to_owned(),
+                name: name.to_owned(),
+            };
+            let parsed = Resource::parse_named(&printed).map(|it| it.selector("here"));
+            assert_eq!(parsed, Ok(expected), "{printed}");
+        }
+    }
 }

@@ -102,15 +102,21 @@ fn kinds_and_names_combine_as_in_kubectl() {
         ("svc,tp", "svc: tp:"),
         ("svc,tp a b", "svc:a svc:b tp:a tp:b"),
         ("svc/a tp/b", "svc:a tp:b"),
+        ("svc shop/a b", "shop:svc:a svc:b"),
+        ("shop/svc/a tp/b", "shop:svc:a tp:b"),
     ] {
         let Command::Get(get) = read(&format!("get {words}")).unwrap().command else {
             panic!("{words} is not parsed as get");
         };
         let targets = get.selection.targets().unwrap().into_iter();
-        let found: Vec<_> = targets.map(|(kind, name)| [kind, name].join(":")).collect();
+        let found: Vec<_> = targets
+            .map(|it| Vec::from_iter(it.namespace.into_iter().chain([it.kind, it.name])).join(":"))
+            .collect();
         assert_eq!(found.join(" "), expected);
     }
-    check_error("get svc shop/web", "select the namespace with -n");
+    for words in ["svc svc/web", "svc/a b", "svc /web", "a/b/c/d"] {
+        check_error(&format!("get {words}"), "write either");
+    }
     check_error("get svc web -l app=web", "cannot be combined");
 }
 

@@ -1,5 +1,5 @@
-//! `maille diff`: previews the xDS updates that an apply would send to each client, and its effect
-//! on the traffic.
+//! `maille diff`: previews the effect of an apply on the traffic, and on request the xDS updates
+//! that it would send to each client.
 
 mod traffic;
 
@@ -107,11 +107,17 @@ pub(in crate::commands) async fn run(args: &Diff, cluster: &Cluster, printer: Pr
     }
     results::warn(&report.traffic.notes);
     printer.text(&report, || {
-        // If no proxy is affected, the first line has said it all.
-        if report.clients.is_empty() && !report.traffic.has_changes() {
-            return text(&report);
+        let mut text = if args.xds {
+            resource_diffs(&report)
+        } else {
+            String::new()
+        };
+        text += &summary(&report);
+        // If no proxy is affected, the summary has said it all.
+        if !report.clients.is_empty() || report.traffic.has_changes() {
+            text += &report.traffic.text();
         }
-        text(&report) + &report.traffic.text()
+        text
     })
 }
 
@@ -189,12 +195,16 @@ fn unified_diff(resource: &api::PreviewedResource) -> String {
         .to_string()
 }
 
-fn text(report: &DiffReport) -> String {
-    let changed = |resource: &&ResourceDiff| resource.change != ResourceChange::SentAgain;
-    let count = report.resources.iter().filter(changed).count();
-    let resent = report.resources.len() - count;
+impl DiffReport {
+    fn changed_resources(&self) -> impl Iterator<Item = &ResourceDiff> {
+        let resources = self.resources.iter();
+        resources.filter(|resource| resource.change != ResourceChange::SentAgain)
+    }
+}
+
+fn resource_diffs(report: &DiffReport) -> String {
     let mut text = String::new();
-    for resource in report.resources.iter().filter(changed) {
+    for resource in report.changed_resources() {
         let sign = match resource.change {
             ResourceChange::Added => "+",
             ResourceChange::Removed => "-",
@@ -207,21 +217,24 @@ fn text(report: &DiffReport) -> String {
         let _infallible = writeln!(text, "{sign} {kind} {name} ({dialect}) to {clients}");
         text += &resource.text;
     }
+    text
+}
+
+/// Counts the proxies and the resources that would be updated.
+fn summary(report: &DiffReport) -> String {
+    let count = report.changed_resources().count();
+    let resent = report.resources.len() - count;
     let clients = report.clients.len();
     let proxies = pluralize(clients, "proxy", "proxies");
     let resources = pluralize(count, "resource", "resources");
-    let _infallible = match (clients, resent) {
+    match (clients, resent) {
         (0, _) if report.hidden_clients > 0 => {
-            writeln!(text, "no proxy that you can view would receive an update")
+            "no proxy that you can view would receive an update\n".to_owned()
         }
-        (0, _) => writeln!(text, "no proxy would receive an update"),
-        (_, 0) => writeln!(text, "{proxies} would receive {resources}"),
-        _ => writeln!(
-            text,
-            "{proxies} would receive {resources}, plus {resent} resent unchanged"
-        ),
-    };
-    text
+        (0, _) => "no proxy would receive an update\n".to_owned(),
+        (_, 0) => format!("{proxies} would receive {resources}\n"),
+        _ => format!("{proxies} would receive {resources}, plus {resent} resent unchanged\n"),
+    }
 }
 
 /// Returns `Cluster` for `type.googleapis.com/envoy.config.cluster.v3.Cluster`.
@@ -289,8 +302,9 @@ mod tests {
             }),
             ..Default::default()
         };
-        insta::assert_snapshot!(text(&report(response)));
-        let empty = text(&report(api::PreviewResponse::default()));
+        let changed = report(response);
+        insta::assert_snapshot!(resource_diffs(&changed) + &summary(&changed));
+        let empty = summary(&report(api::PreviewResponse::default()));
         assert_eq!(empty, "no proxy would receive an update\n");
     }
 }

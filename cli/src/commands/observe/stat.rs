@@ -2,8 +2,7 @@
 
 mod loads;
 
-use cli_core::args::filter::PeerArgs;
-use cli_core::args::resource::{Resource, ResourceKind};
+use cli_core::args::resource::ResourceKind;
 use cli_core::cluster::Cluster;
 use cli_core::failure::{Exit, Failure, Outcome};
 use cli_core::printer::{Printer, Rows, eprint};
@@ -37,11 +36,7 @@ struct Subject {
 }
 
 pub(in crate::commands) async fn run(args: &Stat, cluster: &Cluster, printer: Printer) -> Outcome {
-    let peers = PeerArgs {
-        from: prefer_namespace(args.peers.from.as_ref(), cluster).await,
-        to: prefer_namespace(args.peers.to.as_ref(), cluster).await,
-    };
-    let (subject, request) = plan(args, &peers)?;
+    let (subject, request) = plan(args)?;
     let response = traffic::fetch(cluster, &request, printer).await?;
     let workloads = traffic::workloads(cluster, &subject.selector)
         .await?
@@ -86,24 +81,18 @@ pub(in crate::commands) async fn run(args: &Stat, cluster: &Cluster, printer: Pr
     printer.result(&(), || table(&rows))
 }
 
-/// Reads `jobs/worker` as a name in the namespace `jobs`, if that namespace has anything in it.
-async fn prefer_namespace(resource: Option<&Resource>, cluster: &Cluster) -> Option<Resource> {
-    let resource = resource?;
-    if let Some(word) = &resource.kind_word {
-        let listed = traffic::workloads(cluster, &Resource::default().selector(word)).await;
-        if listed.is_ok_and(|it| !it.workloads.is_empty() || !it.services.is_empty()) {
-            return Some(Resource {
-                namespace: Some(word.clone()),
-                name: resource.name.clone(),
-                ..Resource::default()
-            });
-        }
-    }
-    Some(resource.clone())
-}
-
-fn plan(args: &Stat, peers: &PeerArgs) -> Outcome<(Subject, TrafficRequest)> {
-    let kind = args.what.kind.unwrap_or(ResourceKind::Service);
+fn plan(args: &Stat) -> Outcome<(Subject, TrafficRequest)> {
+    let peers = &args.peers;
+    // Any other name, such as an identity or an address, shows its pods.
+    let kind = match args.what.kind {
+        Some(
+            kind @ (ResourceKind::Namespace
+            | ResourceKind::Service
+            | ResourceKind::Workload
+            | ResourceKind::Owner(_)),
+        ) => kind,
+        _ => ResourceKind::Pod,
+    };
     let is_outbound = match (args.direction, kind) {
         (Some(Direction::Outbound), ResourceKind::Service) => {
             return Err(
@@ -113,6 +102,7 @@ fn plan(args: &Stat, peers: &PeerArgs) -> Outcome<(Subject, TrafficRequest)> {
         }
         (Some(direction), _) => direction == Direction::Outbound,
         (None, ResourceKind::Service) => false,
+        (None, _) if args.what.kind == Some(ResourceKind::Gateway) => true,
         (None, kind) => kind == ResourceKind::Workload || peers.to.is_some(),
     };
     let namespace = traffic::scope_namespace(&args.scope);
@@ -134,7 +124,7 @@ fn plan(args: &Stat, peers: &PeerArgs) -> Outcome<(Subject, TrafficRequest)> {
         ResourceKind::Service => Granularity::None,
         ResourceKind::Namespace => Granularity::Namespace,
         ResourceKind::Owner(_) => Granularity::Owner,
-        ResourceKind::Pod | ResourceKind::Workload => Granularity::Workload,
+        _ => Granularity::Workload,
     };
     let own = Some(subject.selector.clone());
     if is_outbound {
@@ -172,7 +162,7 @@ impl Subject {
                 vec![PartyView::new(PartyView::NAMESPACE, &party.namespace, "")]
             }
             ResourceKind::Owner(_) => vec![PartyView::owner_of(party)],
-            ResourceKind::Pod | ResourceKind::Workload => vec![PartyView::of(Some(party))],
+            _ => vec![PartyView::of(Some(party))],
         }
     }
 
@@ -183,7 +173,8 @@ impl Subject {
             kind => kind.name(),
         };
         let is_named = selector.kind == kind && !selector.name.is_empty();
-        resource.kind == kind
+        let is_outside = resource.namespace.is_empty() && resource.kind == selector.kind;
+        (resource.kind == kind || is_outside)
             && (selector.namespace.is_empty() || selector.namespace == resource.namespace)
             && (!is_named || selector.name == resource.name)
             && !(self.has_peer && row.figures.measured.is_zero())
@@ -222,7 +213,7 @@ fn table(resources: &[ResourceRow]) -> Rows {
         let (it, stats, resource) = (&row.figures, &row.figures.stats, &row.resource);
         let name = [&*resource.namespace, &resource.name].join("/");
         rows.push([
-            name.trim_end_matches('/').to_owned(),
+            name.trim_matches('/').to_owned(),
             row.meshed(),
             it.success(),
             it.rate(),
@@ -264,7 +255,7 @@ mod tests {
         let Command::Stat(args) = Arguments::parse_from(line.split_whitespace()).command else {
             unreachable!("the command is `stat`");
         };
-        let (subject, request) = plan(&args, &args.peers).unwrap();
+        let (subject, request) = plan(&args).unwrap();
         let text = |it: TrafficSelector| format!("{}/{}/{}", it.namespace, it.kind, it.name);
         let ends = [request.from, request.to].map(|end| end.map(text).unwrap_or_default());
         let actual = (subject.is_outbound, ends.join(" > "));
@@ -275,7 +266,7 @@ mod tests {
     fn flags_select_the_other_end_or_narrow_the_subject() {
         check("", false, " > shop/Service/");
         check(
-            "--from web --to bank/db",
+            "--from web --to bank/svc/db",
             false,
             "shop//web > bank/Service/db",
         );

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use xds_api::maille::v1::{Party, TrafficSelector, WorkloadSummary, WorkloadsResponse};
 
 use super::resolve::workload_party;
-use super::view::{SERVICE, Visibility, matches_party};
+use super::view::{ADDRESS, SERVICE, SERVICE_ACCOUNT, Visibility, matches_party};
 use controller_model::{Mesh, Name, in_namespace};
 
 /// Lists the selected workloads, and the Services with the selector's namespace and name.
@@ -58,10 +58,11 @@ pub fn selected_workloads(mesh: &Mesh, selector: &TrafficSelector) -> BTreeSet<N
     let namespace = &selector.namespace;
     let named = Name::new(namespace.as_str(), selector.name.as_str());
     let mut candidates = BTreeSet::new();
+    let has_other_names = [ADDRESS, SERVICE_ACCOUNT].contains(&selector.kind.as_str());
+    let is_any_name = selector.name.is_empty() || has_other_names;
     if namespace.is_empty() {
-        let is_candidate = |name: &str| {
-            selector.name.is_empty() || selector.kind == SERVICE || name == selector.name
-        };
+        let is_candidate =
+            |name: &str| is_any_name || selector.kind == SERVICE || name == selector.name;
         for (name, entry) in mesh.instances() {
             let owner = entry.instance.owner.as_ref();
             if is_candidate(&name.name) || owner.is_some_and(|owner| is_candidate(&owner.name)) {
@@ -70,7 +71,7 @@ pub fn selected_workloads(mesh: &Mesh, selector: &TrafficSelector) -> BTreeSet<N
         }
         let hosts = mesh.workloads().keys();
         candidates.extend(hosts.filter(|name| is_candidate(&name.name)).cloned());
-    } else if selector.name.is_empty() {
+    } else if is_any_name {
         candidates.extend(in_namespace(mesh.instances(), namespace).map(|it| it.0.clone()));
         candidates.extend(in_namespace(mesh.workloads(), namespace).map(|it| it.0.clone()));
     } else if selector.kind == SERVICE {

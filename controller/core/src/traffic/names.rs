@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use xds_api::maille::v1::{Flow, Party, TrafficRequest, TrafficSelector};
 
 use super::inventory::selected_workloads;
-use super::view::SERVICE;
+use super::view::{ADDRESS, SERVICE, SERVICE_ACCOUNT};
 use controller_model::Mesh;
 
 /// With the 25 names of ten peers, these 512 bits give one false positive in a hundred.
@@ -97,7 +97,12 @@ impl RequiredNames {
 
 /// Returns names of which each flow that a selector matches has one.
 fn alternatives(mesh: &Mesh, selector: &TrafficSelector) -> Vec<NameSummary> {
-    match (selector.namespace.as_str(), selector.name.as_str()) {
+    // A summary has neither addresses nor identities.
+    let name = match selector.kind.as_str() {
+        ADDRESS | SERVICE_ACCOUNT => "",
+        _ => &selector.name,
+    };
+    match (selector.namespace.as_str(), name) {
         ("", "") => vec![NameSummary::default()],
         (namespace, "") => vec![NameSummary::of(namespace)],
         (_, name) => {

@@ -5,6 +5,7 @@ mod archive;
 mod counting;
 mod limits;
 mod resolution;
+mod selectors;
 mod taps;
 mod visibility;
 mod windows;

@@ -1,11 +1,13 @@
 //! A flow as one user may see it, and the selectors that match it. Parties in other namespaces are
 //! hidden before any selector applies, so that a filter cannot probe for their names.
 
+use std::net::SocketAddr;
 use std::sync::LazyLock;
 
 use xds_api::maille::v1::flow::Protocol;
 use xds_api::maille::v1::party::Kind;
 use xds_api::maille::v1::{Direction, Flow, Party, TrafficSelector};
+use xds_api::spiffe::SpiffeId;
 
 use controller_model::kinds::fields::metadata::selects;
 use controller_model::{Mesh, Name};
@@ -152,6 +154,12 @@ impl<'a> FlowView<'a> {
     }
 
     pub(super) fn is_to(&self, mesh: &Mesh, selector: &TrafficSelector) -> bool {
+        if selector.kind == ADDRESS
+            && let Ok(address) = selector.name.parse()
+            && let Some((service, _)) = mesh.service_at(SocketAddr::new(address, 0))
+        {
+            return self.service.starts_with(&format!("{service}:"));
+        }
         if selector.kind != SERVICE {
             return matches_party(mesh, selector, self.server);
         }
@@ -189,15 +197,32 @@ impl<'a> FlowView<'a> {
 pub(super) const SERVICE: &str = "Service";
 /// The kind with which a selector names a pod or a host's workload.
 const WORKLOAD: &str = "Workload";
+/// The kind with which a selector names an identity, as `<account>[@<trust domain>]`.
+pub(super) const SERVICE_ACCOUNT: &str = "ServiceAccount";
+/// The kind with which a selector names an IP address, in or outside the mesh.
+pub(super) const ADDRESS: &str = "Address";
+/// The kind with which a selector names a server outside the mesh.
+const HOST: &str = "Host";
 
 /// Returns whether a selector matches a party. A Service matches the workloads that it selects now.
 pub(super) fn matches_party(mesh: &Mesh, selector: &TrafficSelector, party: &Party) -> bool {
     if !is_match(&selector.namespace, &party.namespace) {
         return false;
     }
+    let instance = || mesh.instance(&Name::new(&*party.namespace, &*party.name));
     match selector.kind.as_str() {
+        HOST => party.kind() == Kind::Host && selector.name == party.name,
+        ADDRESS if party.kind() == Kind::Address => selector.name == party.address,
+        // A party has its identity only in a flow with mTLS.
+        SERVICE_ACCOUNT if !party.identity.is_empty() => {
+            has_account(mesh, &party.identity, &selector.name)
+        }
         "" => is_match(&selector.name, &party.name) || selector.name == party.owner_name,
         _ if party.kind() != Kind::Workload => false,
+        ADDRESS => instance().is_some_and(|it| it.addresses.contains(&selector.name)),
+        SERVICE_ACCOUNT => {
+            instance().is_some_and(|it| has_account(mesh, &it.identity, &selector.name))
+        }
         WORKLOAD => is_match(&selector.name, &party.name),
         SERVICE if selector.name.is_empty() => true,
         SERVICE => {
@@ -208,6 +233,15 @@ pub(super) fn matches_party(mesh: &Mesh, selector: &TrafficSelector, party: &Par
         }
         kind => kind == party.owner_kind && is_match(&selector.name, &party.owner_name),
     }
+}
+
+/// Returns whether an identity is `<account>[@<trust domain>]`, whatever its namespace.
+fn has_account(mesh: &Mesh, identity: &str, name: &str) -> bool {
+    let (account, domain) = name.split_once('@').unwrap_or((name, mesh.trust_domain()));
+    let identity = mesh.current_identity(identity).parse::<SpiffeId>();
+    identity.is_ok_and(|it| {
+        it.trust_domain() == domain && it.service_account().is_some_and(|it| is_match(account, it))
+    })
 }
 
 fn is_match(filter: &str, name: &str) -> bool {

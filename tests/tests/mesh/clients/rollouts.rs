@@ -196,6 +196,12 @@ async fn a_diff_predicts_the_pushes_to_native_envoy_and_grpc_clients() -> anyhow
     // The human-readable output.
     let diff = maille(&cluster, &["diff"], &tagged_route("newer")).await?;
     let text = String::from_utf8_lossy(&diff.stdout).into_owned();
+    ensure!(
+        text.starts_with("8 proxies would receive 3 resources") && text.lines().count() <= 2,
+        "{text}"
+    );
+    let diff = maille(&cluster, &["diff", "--xds"], &tagged_route("newer")).await?;
+    let text = String::from_utf8_lossy(&diff.stdout).into_owned();
     let has = |part: &str| text.contains(part);
     ensure!(
         has(

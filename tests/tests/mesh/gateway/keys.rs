@@ -134,7 +134,7 @@ async fn collect_command_output(
     let (admin, mut outputs) = (fixture.admin(), Vec::new());
     for (line, expected) in [
         (format!("apply -f {mismatched}"), "tls.key"),
-        (format!("diff -f {valid}"), GATEWAY),
+        (format!("diff --xds -f {valid}"), GATEWAY),
         (format!("apply --wait -f {valid}"), "configured"),
         (format!("apply -f {valid}"), "unchanged"),
         ("get secrets,gateways -o json".to_owned(), SECRET),

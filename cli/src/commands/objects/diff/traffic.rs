@@ -18,9 +18,12 @@ pub(super) struct ImpactView {
 }
 
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 struct ChangeView {
     change: &'static str,
     client: PartyView,
+    /// Whether the client no longer runs, as a finished Job.
+    client_stopped: bool,
     /// A Service port, a gateway's route, or a host or workload with its port.
     destination: String,
     operation: String,
@@ -66,6 +69,7 @@ impl From<api::FlowChange> for ChangeView {
                 Outcome::Unknown | Outcome::Mixed => "undecided",
             },
             client: PartyView::of(flow.client.as_ref()),
+            client_stopped: change.is_client_stopped,
             destination,
             operation: flow.operation,
             rate: change.rate,
@@ -106,7 +110,11 @@ impl ImpactView {
         for change in &self.changes {
             rows.push([
                 change.change.to_owned(),
-                change.client.to_string(),
+                if change.client_stopped {
+                    format!("{} (stopped)", change.client)
+                } else {
+                    change.client.to_string()
+                },
                 or_dash(&change.destination),
                 or_dash(&change.operation),
                 format_rate(change.rate),
