@@ -223,6 +223,7 @@
     - name: renewals
       class: waiting
       tests:
+        - mesh::check::breakages
         - mesh::fleet::joining::a_token_survives_two_root_rotations
         - mesh::gateway::acme
         - mesh::security::expired_certificates

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, ensure};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use xds_api::generated::maille::v1 as api;
@@ -331,12 +331,14 @@ impl Cluster {
 
     /// Connects to the first reachable controller. Fails if there is none.
     pub async fn any_admin(&self) -> anyhow::Result<Client> {
+        let mut last_error = anyhow!("none is running");
         for index in self.running() {
-            if let Ok(client) = self.admin(index).await {
-                return Ok(client);
+            match self.admin(index).await {
+                Ok(client) => return Ok(client),
+                Err(error) => last_error = error,
             }
         }
-        bail!("no controller can be reached")
+        Err(last_error.context("no controller can be reached"))
     }
 
     /// Reads one controller's status. Fails if it is unreachable.

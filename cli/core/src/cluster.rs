@@ -186,6 +186,16 @@ impl Cluster {
         self.timeout
     }
 
+    /// Returns a handle of the same connections that retries a call for at most `limit`, silently.
+    #[must_use]
+    pub fn with_timeout_at_most(&self, limit: Duration) -> Cluster {
+        Cluster {
+            timeout: limit.min(self.timeout),
+            wait_reported: Arc::new(AtomicBool::new(true)),
+            ..self.clone()
+        }
+    }
+
     /// Returns this process's ID for deduplicating writes, so that a retried write is applied once.
     pub fn client_id(&self) -> &str {
         &self.client_id
@@ -286,11 +296,7 @@ impl Cluster {
     /// # Errors
     /// The status of the last attempt.
     pub async fn members(&self) -> Result<api::MembersResponse, Status> {
-        let quick = Cluster {
-            timeout: LEADER_TIMEOUT.min(self.timeout),
-            wait_reported: Arc::new(AtomicBool::new(true)),
-            ..self.clone()
-        };
+        let quick = self.with_timeout_at_most(LEADER_TIMEOUT);
         let by_leader = quick.call(async |mut client| {
             let response = client.members(api::MembersRequest {}).await?.into_inner();
             let responder = response.state.as_ref().map(|state| &state.controller);

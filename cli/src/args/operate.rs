@@ -16,6 +16,10 @@ pub struct Check {
     /// List all checks without running them.
     #[arg(long, conflicts_with_all = ["pre", "proxy", "wait"])]
     pub list: bool,
+    /// Print a row for every check. By default, each group that passes has one row, and so has each
+    /// cause of a problem.
+    #[arg(long, conflicts_with = "list")]
+    pub all: bool,
     /// Run pre-installation checks on a Kubernetes cluster: version, permissions, storage and
     /// conflicts.
     #[arg(long, conflicts_with_all = ["proxy", "wait"])]

@@ -92,6 +92,7 @@ async fn collect(
     let open = async || Cluster::open(&options, kubernetes).await;
     let checks = collector.collect("checks.json", async {
         let check = Check {
+            all: true,
             list: false,
             pre: false,
             proxy: in_kubernetes,

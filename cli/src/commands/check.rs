@@ -55,7 +55,7 @@ pub(super) async fn run(
     open: impl AsyncFn() -> Outcome<Cluster>,
     printer: Printer,
 ) -> Outcome {
-    report::print(findings(args, kubernetes, open).await?, printer)
+    report::print(findings(args, kubernetes, open).await?, args, printer)
 }
 
 /// Like [`run`], but returns the rows of `-o json`, whether or not the checks pass.
@@ -79,7 +79,7 @@ async fn findings(
             return Err(Failure::new(Exit::Usage, message)
                 .hint("remove those flags; use --context to select the cluster"));
         }
-        return Ok(poll_mesh(&open().await?, only, args.retry_for).await);
+        return Ok(poll_mesh(&open().await?, args, args.retry_for).await);
     };
     let kubernetes = Kubernetes::open(options).await?;
     // If this request fails, all others would too.
@@ -117,10 +117,14 @@ async fn findings(
     );
     let health = gke_health::finding(&kubernetes, only).await.transpose();
     checks.extend(health.map(|it| Finding::from_result(CheckId::GkeHealthChecks, it).or_warning()));
-    let cluster = open().await;
-    match &cluster {
+    let mut cluster = open().await;
+    match &mut cluster {
         Ok(cluster) => {
-            checks.extend(poll_mesh(cluster, only, timeout).await);
+            checks.extend(poll_mesh(cluster, args, timeout).await);
+            let is_leader = |check: &Finding| check.id == CheckId::OneLeader && check.passed();
+            if !checks.iter().any(is_leader) {
+                *cluster = cluster.with_timeout_at_most(mesh::LEADERLESS_TIMEOUT);
+            }
             let trust = control_plane::check_roots(&kubernetes, namespace, cluster, only).await;
             checks.push(Finding::from_result(CheckId::RootsSpread, trust));
             let plaintext = plaintext::finding(&kubernetes, cluster, only).await;
@@ -163,7 +167,11 @@ async fn findings(
 /// Checks a Kubernetes cluster before the installation.
 pub(super) async fn preflight(args: &Check, options: &KubernetesArgs, printer: Printer) -> Outcome {
     let findings = preflight::findings(options, args.namespace.as_deref());
-    report::print(with_progress("the API server", findings).await?, printer)
+    report::print(
+        with_progress("the API server", findings).await?,
+        args,
+        printer,
+    )
 }
 
 /// Waits for controllers that were recently installed, changed or restarted. Reports the problems
@@ -220,10 +228,10 @@ fn merge_poll(result: Outcome<Installation>, last_change: Timestamp) -> Installa
 }
 
 /// Repeats the mesh checks until none fails.
-async fn poll_mesh(cluster: &Cluster, namespace: Option<&str>, timeout: Duration) -> Vec<Finding> {
+async fn poll_mesh(cluster: &Cluster, args: &Check, timeout: Duration) -> Vec<Finding> {
     // The last poll must start within the timeout.
     let limit = timeout.saturating_sub(POLL_INTERVAL);
-    let probe = async || mesh::findings(cluster, namespace).await;
+    let probe = async || mesh::findings(cluster, args.namespace.as_deref(), args.wait).await;
     let passes = |checks: &Vec<Finding>| !checks.iter().any(Finding::is_failed);
     poll_until(limit, POLL_INTERVAL, probe, passes).await
 }
@@ -241,6 +249,7 @@ mod tests {
         }
         let args = Check {
             list: false,
+            all: false,
             pre: false,
             proxy: true,
             namespace: None,

@@ -1,9 +1,8 @@
 //! An index of the Services that have a port without a healthy endpoint.
 //!
 //! The index follows the mesh by its differences, so a query never has to visit every Service.
-//!
-//! On Kubernetes, such a Service may be outside the mesh, starting, or scaled to zero. It is
-//! reported only while meshed calls to it fail.
+
+mod outages;
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,8 +22,6 @@ use controller_model::{Health, Kind, Mesh, MeshChange, Name, ObjectKey, State};
 
 /// Changes within this interval are indexed together. A query indexes the remainder itself.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
-/// Services named in one response. An operator reads only the first few.
-const MAX_NAMES: usize = 100;
 /// Matching one label set takes a pass over the Services of its namespace. With more changed label
 /// sets than this, evaluating all of those Services is cheaper.
 const MAX_LABEL_SETS: usize = 32;
@@ -51,14 +48,15 @@ impl UnhealthyServices {
         services
     }
 
-    /// Lists the unhealthy Services in the namespaces that `includes` accepts.
+    /// Lists the outages in the namespaces that `includes` accepts. `calls` are those of a short and
+    /// of a long window.
     pub(super) async fn list(
         &self,
         includes: impl Fn(&str) -> bool + Send + 'static,
-        calls: RecentCalls,
+        calls: [RecentCalls; 2],
     ) -> Result<UnhealthyServicesResponse, Status> {
         let services = self.clone();
-        Ok(analysis::run(move || services.updated().list(includes, &calls)).await?)
+        Ok(analysis::run(move || outages::list(&services.updated(), &includes, &calls)).await?)
     }
 
     async fn follow(mut self) {
@@ -85,67 +83,39 @@ impl UnhealthyServices {
 
 #[derive(Debug, Default)]
 struct UnhealthyIndex {
-    /// The mesh that `by_namespace` describes.
+    /// The mesh that `services` describes.
     mesh: Mesh,
-    by_namespace: BTreeMap<String, BTreeSet<String>>,
+    services: BTreeSet<Name>,
 }
 
 impl UnhealthyIndex {
     fn update(&mut self, mesh: &Mesh) {
         for service in affected_services(&self.mesh, mesh) {
-            if is_unhealthy(mesh, &service) {
-                let names = self.by_namespace.entry(service.namespace).or_default();
-                names.insert(service.name);
-            } else if let Some(names) = self.by_namespace.get_mut(&service.namespace) {
-                names.remove(&service.name);
-                if names.is_empty() {
-                    self.by_namespace.remove(&service.namespace);
-                }
+            if unhealthy_port(mesh, &service).is_some() {
+                self.services.insert(service);
+            } else {
+                self.services.remove(&service);
             }
         }
         self.mesh = mesh.clone();
     }
-
-    fn list(
-        &self,
-        includes: impl Fn(&str) -> bool,
-        calls: &RecentCalls,
-    ) -> UnhealthyServicesResponse {
-        let mut response = UnhealthyServicesResponse::default();
-        let namespaces = self.by_namespace.iter();
-        for (namespace, names) in namespaces.filter(|(namespace, _)| includes(namespace)) {
-            for name in names {
-                let service = Name::new(namespace.as_str(), name.as_str());
-                if self.mesh.is_k8s_namespace(namespace) && !calls.failing.contains(&service) {
-                    continue;
-                }
-                response.count += 1;
-                if response.services.len() < MAX_NAMES {
-                    response.services.push(format!("{namespace}/{name}"));
-                }
-            }
-        }
-        response
-    }
 }
 
-fn is_unhealthy(mesh: &Mesh, name: &Name) -> bool {
-    let Some(spec) = mesh.service(name) else {
-        return false;
-    };
-    // A Service that is only the parent of routes needs no endpoints: its backends have them.
-    let selects_nothing = || mesh.select(&name.namespace, &spec.selector).is_empty();
-    let is_only_a_parent = || {
-        let mut routes = mesh.attached_routes(name).peekable();
-        let is_routed = routes.peek().is_some();
-        is_routed && selects_nothing() && !routes.any(|route| is_backend(mesh, route, name))
-    };
-    let lacks_endpoints = spec.ports.iter().any(|port| {
-        let mut endpoints = mesh.endpoints(name, port.port).into_iter();
+/// Returns a Service's first port that has no healthy endpoint.
+fn unhealthy_port(mesh: &Mesh, name: &Name) -> Option<u16> {
+    let spec = mesh.service(name)?;
+    let lacks_endpoints = |port: &u16| {
+        let mut endpoints = mesh.endpoints(name, *port).into_iter();
         !endpoints.any(|endpoint| endpoint.health == Health::Healthy)
-            && !has_remote_endpoint(mesh, name, port.port)
-    });
-    lacks_endpoints && !is_only_a_parent()
+            && !has_remote_endpoint(mesh, name, *port)
+    };
+    let port = spec.ports.iter().map(|it| it.port).find(lacks_endpoints)?;
+    // A Service that is only the parent of routes needs no endpoints: its backends have them.
+    let mut routes = mesh.attached_routes(name).peekable();
+    let is_only_a_parent = routes.peek().is_some()
+        && mesh.select(&name.namespace, &spec.selector).is_empty()
+        && !routes.any(|route| is_backend(mesh, route, name));
+    (!is_only_a_parent).then_some(port)
 }
 
 /// Returns whether a peered mesh has a healthy endpoint that takes a port's traffic.

@@ -1,34 +1,52 @@
 //! The Services that meshed clients call. A Kubernetes cluster has many others, whose faults are no
 //! concern of the mesh.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tracing::debug;
-use xds_api::maille::v1::TrafficRequest;
 use xds_api::maille::v1::traffic_request::{Dimension, Perspective};
+use xds_api::maille::v1::{Flow, TrafficRequest, TrafficStats};
 
 use crate::fleet::TrafficBackend;
 use controller_core::traffic::TrafficAccess;
 use controller_model::kinds::route::{ParentKind, ParentRef};
 use controller_model::{Mesh, Name, ObjectKey};
 
-const WINDOW_SECONDS: u32 = 60;
+/// Long enough to see the calls of a quiet Service.
+pub(super) const LONG_WINDOW_SECONDS: u32 = 60;
+/// The shortest window, in which earlier successes do not hide an outage.
+pub(super) const SHORT_WINDOW_SECONDS: u32 = 10;
 
-/// The Services that were called, or selected by a route, within the window.
+/// The Services that were called, or selected by a route, within a window.
 #[derive(Debug, Default)]
 pub(super) struct RecentCalls {
-    pub(super) called: BTreeSet<Name>,
-    /// Those with a failed call.
-    pub(super) failing: BTreeSet<Name>,
+    called: BTreeSet<Name>,
+    /// By the Service that a route selected, or else by the one that was called.
+    pub(super) results: BTreeMap<Name, CallResults>,
+}
+
+/// How the requests and connections to one Service ended.
+#[derive(Debug, Default)]
+pub(super) struct CallResults {
+    pub(super) succeeded: u64,
+    pub(super) denied: u64,
+    /// The failures, by their `Flow.error`.
+    pub(super) errors: BTreeMap<String, u64>,
+}
+
+impl CallResults {
+    pub(super) fn failed(&self) -> u64 {
+        self.errors.values().copied().fold(0, u64::saturating_add)
+    }
 }
 
 impl RecentCalls {
     /// Queries all controllers. Other checks report those that have no statistics.
-    pub(super) async fn query(traffic: &dyn TrafficBackend) -> Self {
+    pub(super) async fn query(traffic: &dyn TrafficBackend, window_seconds: u32) -> Self {
         let request = TrafficRequest {
-            window_seconds: WINDOW_SECONDS,
+            window_seconds,
             perspective: Perspective::Client.into(),
-            group_by: vec![Dimension::Service.into()],
+            group_by: vec![Dimension::Service.into(), Dimension::Error.into()],
             ..TrafficRequest::default()
         };
         let all_namespaces = TrafficAccess::all();
@@ -36,17 +54,32 @@ impl RecentCalls {
         let response = response.inspect_err(|status| debug!(%status, "cannot list recent calls"));
         let mut calls = Self::default();
         for row in response.unwrap_or_default().rows {
-            let Some((flow, stats)) = row.flow.zip(row.stats) else {
-                continue;
-            };
-            for service in [&flow.service, &flow.backend].map(|port| service_of(port)) {
-                if stats.total_failed() > 0 {
-                    calls.failing.extend(service.clone());
-                }
-                calls.called.extend(service);
+            if let Some((flow, stats)) = row.flow.zip(row.stats) {
+                calls.add(flow, &stats);
             }
         }
         calls
+    }
+
+    pub(super) fn add(&mut self, flow: Flow, stats: &TrafficStats) {
+        let service = service_of(&flow.service);
+        self.called.extend(service.clone());
+        let Some(target) = service_of(&flow.backend).or(service) else {
+            return;
+        };
+        self.called.insert(target.clone());
+        let results = self.results.entry(target).or_default();
+        let failed = stats.total_failed();
+        let denied = stats.total_denied();
+        // A Service whose clients keep their streams and connections open completes nothing.
+        let open = stats.streams_open.saturating_add(stats.connections_open);
+        let completed = stats.total().saturating_sub(failed.saturating_add(denied));
+        results.succeeded = results.succeeded.saturating_add(completed.max(open));
+        results.denied = results.denied.saturating_add(denied);
+        if failed > 0 {
+            let count = results.errors.entry(flow.error).or_default();
+            *count = count.saturating_add(failed);
+        }
     }
 
     /// Returns whether an object is a route for no Gateway of the mesh and no called Service.

@@ -59,7 +59,7 @@ fn egress_has_a_gateway_telemetry_has_settings_and_a_first_call_needs_no_control
 /// Runs wget in the pod `web`.
 async fn fetch(cluster: &Kubernetes, arguments: &[&str]) -> anyhow::Result<String> {
     let exec = ["-n", NAMESPACE, "exec", "deployment/web", "-c", "app", "--"];
-    let wget = ["wget", "-qO-", "-T", "10"];
+    let wget = ["timeout", "10", "wget", "-qO-"];
     cluster
         .kubectl(&[&exec[..], &wget, arguments].concat())
         .await

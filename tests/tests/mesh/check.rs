@@ -1,5 +1,6 @@
 //! Tests of `maille check`. Each breaks something and expects the right check to report it.
 
+mod breakages;
 mod clock;
 mod controllers;
 mod coverage;

@@ -26,7 +26,7 @@ pub(super) enum Scope {
 }
 
 macro_rules! checks {
-    ($($scope:ident { $(
+    ($($scope:ident $group:literal { $(
         $id:ident $name:literal $(as $display:literal)?
             verifies: $verifies:literal
             cause: $cause:literal
@@ -44,6 +44,7 @@ macro_rules! checks {
             name: $name,
             display_name: [$($display,)? $name][0],
             scope: Scope::$scope,
+            group: $group,
             verifies: $verifies,
             cause: $cause,
             remedy: $remedy,
@@ -52,7 +53,7 @@ macro_rules! checks {
 }
 
 checks! {
-    Pre {
+    Pre "cluster" {
         KubernetesVersion "kubernetes-version"
             verifies: "Kubernetes is recent enough"
             cause: "The API server is older than 1.30. Maille needs native sidecar containers and \
@@ -132,7 +133,7 @@ checks! {
             remedy: "Allow that egress before you inject sidecars. See \
                 docs/guides/network-policies.md."
     }
-    Kubernetes {
+    Kubernetes "installation" {
         ControllersRun "controllers-run"
             verifies: "all controller pods are ready"
             cause: "The StatefulSet `maille-controller` is missing or being updated, or one of its \
@@ -262,7 +263,7 @@ checks! {
                 annotation `maille.dev/acknowledged-policies`. See \
                 docs/reference/other-meshes.md."
     }
-    Mesh {
+    Mesh "controllers" {
         ControllersRespond "controllers-answer" as "controllers-respond"
             verifies: "every listed controller responds"
             cause: "A controller is down or unreachable, or the endpoints file lists one that is \
@@ -388,6 +389,8 @@ checks! {
                 objects depends. While there are findings, the upgrade is not finalized by itself."
             remedy: "To keep the present behaviour, edit the objects as the finding says. To \
                 accept the changes, run `maille upgrade finalize`. See docs/guides/upgrade.md."
+    }
+    Mesh "certificates" {
         RootsValid "roots-valid"
             verifies: "the root CA is valid for at least 30 more days"
             cause: "The active root expires within 30 days, a compromised root is still trusted, \
@@ -408,6 +411,24 @@ checks! {
                 roots or revocations. It may still admit a revoked workload."
             remedy: "Restore the link in both directions, and run `maille check` in that mesh to \
                 find its lagging proxies. See docs/concepts/peering.md."
+        CertificatesValid "certificates-valid"
+            verifies: "no workload certificate has expired"
+            cause: "A workload's certificate has expired."
+            remedy: "Let its proxy reach a controller, which renews the certificate within \
+                `renewExpiredFor`. After that period, give the workload a new token from `maille \
+                token create`."
+        CertificatesRenew "certificates-renew"
+            verifies: "no certificate renewal is overdue"
+            cause: "A workload's certificate expires within the hour, and has not been renewed."
+            remedy: "Read the error of the renewal in the proxy's log."
+        AdministratorValid "administrator-valid"
+            verifies: "your admin certificate does not expire soon"
+            cause: "Your admin certificate expires within 30 days, and is not renewed \
+                automatically."
+            remedy: "Issue a new one with `maille-controller admin-certificate` on a host that has \
+                the secrets. See docs/guides/admin-access.md."
+    }
+    Mesh "proxies" {
         ProxiesAdmitted "proxies-admitted"
             verifies: "the controllers refuse no proxy with an unrevoked certificate"
             cause: "A proxy's certificate is too old to renew, or is from another mesh with this \
@@ -463,6 +484,8 @@ checks! {
                 ports, including those that a firewall closes."
             remedy: "Select these hosts with an Allow AuthorizationPolicy, or remove their need \
                 for that port and close it. See docs/guides/network-policies.md."
+    }
+    Mesh "objects" {
         ObjectsWork "objects-work"
             verifies: "every accepted policy, route and Gateway can work"
             cause: "An object was accepted, but cannot work as written. For example, a policy \
@@ -475,34 +498,28 @@ checks! {
                 backend that lacks the policy. Or a host does not redirect a protected port."
             remedy: "Restore the target, or delete the policy. Give a backend an equal policy, \
                 or accept the gap with `routedBackends`. See docs/reference/routed-backends.md."
-        CertificatesValid "certificates-valid"
-            verifies: "no workload certificate has expired"
-            cause: "A workload's certificate has expired."
-            remedy: "Let its proxy reach a controller, which renews the certificate within \
-                `renewExpiredFor`. After that period, give the workload a new token from `maille \
-                token create`."
-        CertificatesRenew "certificates-renew"
-            verifies: "no certificate renewal is overdue"
-            cause: "A workload's certificate expires within the hour, and has not been renewed."
-            remedy: "Read the error of the renewal in the proxy's log."
+    }
+    Mesh "traffic" {
+        GatewaysRun "gateways-run"
+            verifies: "every Gateway has a ready proxy"
+            cause: "A Gateway has listeners, but none of its proxies runs and is ready, so its \
+                clients cannot connect."
+            remedy: "On a host, start `maille-proxy gateway`, or read its log. On Kubernetes, \
+                inspect the Gateway's pods. See docs/guides/gateway.md."
         ServicesHealthy "services-healthy"
-            verifies: "every Service port in use has a healthy endpoint"
-            cause: "A Service port has no healthy endpoint, so requests to it fail."
-            remedy: "Check the selector and the workloads' health with `maille get service NAME -o \
-                yaml`."
+            verifies: "every Service in use has a healthy endpoint and serves some calls"
+            cause: "A Service port has no healthy endpoint, or all of a Service's recent calls \
+                have failed. A Service on Kubernetes, or one without endpoints, may be scaled to \
+                zero, so it is listed only while calls to it fail. Denied calls do not count."
+            remedy: "Correct the cause that the finding gives. `maille get service NAME -o yaml` \
+                shows the endpoints, and `maille routes` the errors."
         ReplicasServe "replicas-serve"
             verifies: "no replica is ejected, or fails most of its requests"
             cause: "In the last ten seconds, clients ejected a replica, or most of its requests \
                 failed."
             remedy: "Read the application's log. `maille routes` shows the errors."
-        AdministratorValid "administrator-valid"
-            verifies: "your admin certificate does not expire soon"
-            cause: "Your admin certificate expires within 30 days, and is not renewed \
-                automatically."
-            remedy: "Issue a new one with `maille-controller admin-certificate` on a host that has \
-                the secrets. See docs/guides/admin-access.md."
     }
-    Proxy {
+    Proxy "pods" {
         NamespacesUnderstood "namespaces-understood"
             verifies: "namespaces have valid injection settings"
             cause: "A namespace has an invalid injection label or annotation, so its pods are \
@@ -607,6 +624,8 @@ struct Entry {
     /// The name in tables.
     display_name: &'static str,
     scope: Scope,
+    /// The name of the one row that stands for its checks while they all pass.
+    group: &'static str,
     verifies: &'static str,
     /// Why the check fails or warns, in Markdown.
     cause: &'static str,
@@ -637,6 +656,10 @@ impl CheckId {
 
     pub(super) fn display_name(self) -> &'static str {
         CATALOG[self as usize].display_name
+    }
+
+    pub(super) fn group(self) -> &'static str {
+        CATALOG[self as usize].group
     }
 
     /// Returns the path and the anchor of the check's entry in the docs.

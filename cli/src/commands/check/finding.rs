@@ -17,6 +17,8 @@ pub(super) enum Verdict {
     Warning,
     /// The check could not be evaluated. The command succeeds unless another check fails.
     Unknown,
+    /// A query that the check needs has failed, and so does the command.
+    QueryFailed,
     Failed,
 }
 
@@ -99,7 +101,11 @@ impl Finding {
     }
 
     pub(super) fn is_failed(&self) -> bool {
-        self.verdict == Verdict::Failed
+        matches!(self.verdict, Verdict::QueryFailed | Verdict::Failed)
+    }
+
+    pub(super) fn is_evaluated(&self) -> bool {
+        !matches!(self.verdict, Verdict::Unknown | Verdict::QueryFailed)
     }
 
     pub(super) fn passed(&self) -> bool {
@@ -108,7 +114,7 @@ impl Finding {
 
     fn failing_if(mut self, fails: bool) -> Finding {
         if fails {
-            self.verdict = Verdict::Failed;
+            self.verdict = Verdict::QueryFailed;
         }
         self
     }
@@ -160,11 +166,11 @@ mod tests {
         assert_eq!(denied.verdict, Verdict::Unknown);
         let expected = "not evaluated: cannot list pods; ask for access";
         assert_eq!(denied.detail, expected);
-        assert_eq!(for_exit(Exit::Unreachable).verdict, Verdict::Failed);
+        assert_eq!(for_exit(Exit::Unreachable).verdict, Verdict::QueryFailed);
         for (code, expected) in [
-            (Code::Unimplemented, Verdict::Failed),
+            (Code::Unimplemented, Verdict::QueryFailed),
             (Code::PermissionDenied, Verdict::Unknown),
-            (Code::Unavailable, Verdict::Failed),
+            (Code::Unavailable, Verdict::QueryFailed),
         ] {
             let finding = Finding::from_status(ID, &Status::new(code, ""));
             assert_eq!(finding.verdict, expected, "{code}");

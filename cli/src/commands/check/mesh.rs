@@ -6,6 +6,7 @@ mod controllers;
 mod enforcement;
 mod host_rules;
 mod members;
+mod outages;
 mod peers;
 mod proxies;
 mod replicas;
@@ -20,7 +21,7 @@ use jiff::Timestamp;
 use tonic::Status;
 use xds_api::generated::maille::v1 as api;
 
-use super::finding::{add_unknown, list_first};
+use super::finding::add_unknown;
 use super::{CheckId, Finding, POLL_INTERVAL, Scope};
 use crate::commands::operate::finalize::{UpgradePhase, UpgradeView};
 use survey::Survey;
@@ -28,10 +29,19 @@ use survey::Survey;
 /// A new member writes its record and its issuing certificate within a second or two.
 const MEMBER_INFO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs the checks. `namespace` limits those of users' objects and proxies.
-pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<Finding> {
-    // First, so that the other checks do not see a cluster in the middle of its bootstrap.
-    let authority = authority_after_bootstrap(cluster).await;
+/// The timeout of a call without a quorum, when a controller responds at once or not at all.
+pub(super) const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Runs the checks. `namespace` limits those of users' objects and proxies. A new cluster gets up
+/// to `wait` for its bootstrap.
+pub(super) async fn findings(
+    cluster: &Cluster,
+    namespace: Option<&str>,
+    wait: Duration,
+) -> Vec<Finding> {
+    if !wait.is_zero() {
+        await_bootstrap(&cluster.with_timeout_at_most(wait)).await;
+    }
     let survey = settled_survey(cluster).await;
     let mut checks = vec![controllers::reachable(&survey)];
     checks.extend(cluster.credentials().map(administrator));
@@ -39,7 +49,19 @@ pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<
         add_unknown(&mut checks, Scope::Mesh, "no controller responded");
         return checks;
     };
-    let gap = match described_members(cluster).await {
+    let leaderless = cluster.with_timeout_at_most(LEADERLESS_TIMEOUT);
+    let cluster = if survey.has_quorum() {
+        cluster
+    } else {
+        &leaderless
+    };
+    let (authority, members, enforcement, outages) = tokio::join!(
+        cluster.authority(),
+        described_members(cluster),
+        enforcement::findings(cluster, namespace),
+        outages::query(cluster, namespace),
+    );
+    let gap = match members {
         Ok(response) => {
             checks.extend(members::findings(&response, &survey));
             survey.gap(&response.members)
@@ -61,9 +83,8 @@ pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<
             [CheckId::RootsValid, CheckId::RootsRenew].map(|id| Finding::from_status(id, status))
         }
     };
-    let services = services(cluster, namespace).await;
-    let [enforced, restricted, working, holding, finalization] =
-        enforcement::findings(cluster, namespace).await;
+    let [gateways, services] = outages::findings(&outages);
+    let [enforced, restricted, working, holding, finalization] = enforcement;
     let replicated = [
         rollout(&first.status),
         backups::finding(&survey, now),
@@ -71,6 +92,7 @@ pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<
         finalization,
         roots,
         renewal,
+        gateways,
         services,
         enforced,
         restricted,
@@ -82,16 +104,18 @@ pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<
         Some(reason) => Finding::unknown(CheckId::PeersCurrent, reason),
         None => peers::finding(cluster).await,
     });
-    checks.push(replicas::finding(cluster, namespace).await);
+    let failing_services = outages.unwrap_or_default().services;
+    checks.push(replicas::finding(cluster, namespace, &failing_services).await);
     checks.extend(proxies::findings(cluster, namespace, authority.ok().as_ref(), now).await);
     checks
 }
 
-/// Reads the CA. In a new cluster, waits up to `--timeout` until it can issue certificates.
-async fn authority_after_bootstrap(cluster: &Cluster) -> Result<api::AuthorityResponse, Status> {
+/// Waits until a new cluster can issue certificates, so that no check sees it half formed.
+async fn await_bootstrap(cluster: &Cluster) {
     let probe = async || cluster.authority().await;
     let can_issue = |authority: &api::AuthorityResponse| !authority.issuers.is_empty();
-    try_poll_until(cluster.timeout(), POLL_INTERVAL, probe, can_issue).await
+    // The checks report a failure.
+    let _ = try_poll_until(cluster.timeout(), POLL_INTERVAL, probe, can_issue).await;
 }
 
 /// Collects the survey. A controller that has just joined gets a moment to obtain its issuing
@@ -110,7 +134,8 @@ async fn described_members(cluster: &Cluster) -> Result<api::MembersResponse, St
     let probe = async || cluster.members().await;
     let is_described =
         |all: &api::MembersResponse| all.members.iter().all(|one| !one.name.is_empty());
-    try_poll_until(MEMBER_INFO_TIMEOUT, POLL_INTERVAL, probe, is_described).await
+    let timeout = MEMBER_INFO_TIMEOUT.min(cluster.timeout());
+    try_poll_until(timeout, POLL_INTERVAL, probe, is_described).await
 }
 
 /// Checks the user's own certificate, which is not renewed automatically.
@@ -151,35 +176,14 @@ fn upgrade(survey: &Survey) -> Finding {
         );
         return Finding::new(ID, false, String::new(), detail);
     }
+    // A cluster that has never had a leader has no feature level either.
+    if let Some(reason) = survey.staleness() {
+        return Finding::unknown(ID, reason);
+    }
     let Some(view) = UpgradeView::new(survey.controllers.iter().map(|one| &one.status)) else {
         return Finding::unknown(ID, "no controller reported the state of the upgrade");
     };
     let is_settled = matches!(view.phase, UpgradePhase::Finalized | UpgradePhase::Held);
     let detail = view.describe();
     Finding::new(ID, is_settled, detail.clone(), detail).or_warning()
-}
-
-/// An application that is down is no fault of the mesh, so this is only a warning.
-async fn services(cluster: &Cluster, namespace: Option<&str>) -> Finding {
-    let request = api::UnhealthyServicesRequest {
-        namespace: namespace.unwrap_or_default().to_owned(),
-    };
-    let response =
-        cluster.call(async |mut client| client.unhealthy_services(request.clone()).await);
-    let unhealthy = match response.await {
-        Ok(response) => response.into_inner(),
-        Err(status) => return Finding::from_status(CheckId::ServicesHealthy, &status),
-    };
-    let count = usize::try_from(unhealthy.count).unwrap_or(usize::MAX);
-    Finding::new(
-        CheckId::ServicesHealthy,
-        count == 0,
-        "every Service port in use has a healthy endpoint".to_owned(),
-        format!(
-            "{}: a port has no healthy endpoint, so requests to it fail; check the selector and \
-             the workloads' health with `maille get service NAME -n NAMESPACE -o yaml`",
-            list_first(&unhealthy.services, count)
-        ),
-    )
-    .or_warning()
 }

@@ -37,7 +37,7 @@ use crate::admin::permissions::{
 };
 use crate::admin::tap::TapResponses;
 use crate::admin::traffic;
-use crate::admin::usage::RecentCalls;
+use crate::admin::usage::{LONG_WINDOW_SECONDS, RecentCalls, SHORT_WINDOW_SECONDS};
 use crate::admin::{backups, protections, strict_ports, view};
 use controller_core::security::peer_ca::Role;
 use controller_core::traffic::{inventory, labelled_workloads};
@@ -231,9 +231,12 @@ impl Admin for AdminService {
         let namespace = request.into_inner().namespace;
         let permission = permissions::view(Kind::Service);
         let includes = principal.namespace_filter(namespace, permission).await?;
-        let calls = RecentCalls::query(&*self.traffic).await;
+        let calls = tokio::join!(
+            RecentCalls::query(&*self.traffic, SHORT_WINDOW_SECONDS),
+            RecentCalls::query(&*self.traffic, LONG_WINDOW_SECONDS),
+        );
         self.unhealthy
-            .list(includes, calls)
+            .list(includes, calls.into())
             .await
             .map(Response::new)
     }
@@ -489,7 +492,7 @@ impl Admin for AdminService {
         let is_visible = viewer.namespace_filter(namespace, VIEW_PROXIES).await?;
         let (streams, calls) = tokio::join!(
             self.clients.limited_proxies(),
-            RecentCalls::query(&*self.traffic)
+            RecentCalls::query(&*self.traffic, LONG_WINDOW_SECONDS)
         );
         let excluded = self.excluded.clone();
         let state = self.consensus.state().borrow().clone();

@@ -1,5 +1,8 @@
 #![allow(clippy::unwrap_used)]
 
+use xds_api::maille::v1::{Flow, TrafficStats};
+
+use super::outages::MAX_LISTED;
 use super::*;
 use controller_model::testing::TestLog;
 
@@ -33,11 +36,8 @@ fn the_index_follows_services_workloads_and_routes() {
     let mut check = |yaml: String, expected: &[&str]| {
         log.put(&yaml).into_result().unwrap();
         index.update(log.state.mesh());
-        assert_eq!(
-            index.list(|_| true, &RecentCalls::default()).services,
-            expected,
-            "after {yaml}"
-        );
+        let found = Vec::from_iter(index.services.iter().map(Name::to_string));
+        assert_eq!(found, expected, "after {yaml}");
     };
     check(service("a") + &service("b"), &["shop/a", "shop/b"]);
     check(workload("one", "a"), &["shop/b"]);
@@ -54,7 +54,7 @@ fn the_index_follows_services_workloads_and_routes() {
         .into_result()
         .unwrap();
     index.update(log.state.mesh());
-    assert!(index.by_namespace.is_empty(), "{:?}", index.by_namespace);
+    assert!(index.services.is_empty(), "{:?}", index.services);
 }
 
 #[test]
@@ -69,18 +69,55 @@ fn a_change_affects_only_the_services_that_select_the_workload() {
     assert_eq!(affected, BTreeSet::from([Name::new("shop", "a")]));
 }
 
+/// Adds ten calls to a Service, which end as `change` says.
+fn call(calls: &mut RecentCalls, service: &str, error: &str, change: fn(&mut TrafficStats)) {
+    let flow = Flow {
+        service: format!("shop/{service}:80"),
+        error: error.to_owned(),
+        ..Flow::default()
+    };
+    let mut stats = TrafficStats {
+        requests: 10,
+        ..TrafficStats::default()
+    };
+    change(&mut stats);
+    calls.add(flow, &stats);
+}
+
 #[test]
 fn a_response_counts_all_visible_services_and_names_the_first() {
     let (mut log, mut index) = (TestLog::new(), UnhealthyIndex::default());
-    let services: String = (0..=MAX_NAMES).map(|n| service(&format!("s{n}"))).collect();
+    let mut calls = RecentCalls::default();
+    let mut services = String::new();
+    for name in (0..=MAX_LISTED).map(|number| format!("s{number}")) {
+        services += &service(&name);
+        call(&mut calls, &name, "no_endpoint", |it| it.failed = 1);
+    }
     log.put(&services).into_result().unwrap();
     index.update(log.state.mesh());
-    let all = index.list(|_| true, &RecentCalls::default());
-    assert_eq!((all.count, all.services.len()), (101, MAX_NAMES));
-    assert_eq!(
-        index
-            .list(|namespace| namespace == "bank", &RecentCalls::default())
-            .count,
-        0
-    );
+    let calls = [calls];
+    let all = outages::list(&index, &|_| true, &calls);
+    assert_eq!((all.count, all.outages.len()), (101, MAX_LISTED));
+    let others = outages::list(&index, &|namespace| namespace == "bank", &calls);
+    assert_eq!((others.count, others.outages.len()), (0, 0));
+}
+
+#[test]
+fn a_service_has_an_outage_only_if_none_of_its_calls_succeeds() {
+    let (mut log, mut index) = (TestLog::new(), UnhealthyIndex::default());
+    let objects = service("a") + &workload("one", "a") + &service("scaled-to-zero");
+    log.put(&objects).into_result().unwrap();
+    index.update(log.state.mesh());
+    let check = |error: &str, change: fn(&mut TrafficStats), expected: &[&str]| {
+        let mut calls = RecentCalls::default();
+        call(&mut calls, "a", error, change);
+        let found = outages::list(&index, &|_| true, &[calls]).outages;
+        assert_eq!(Vec::from_iter(found.iter().map(|it| &it.cause)), expected);
+    };
+    let cause = "all recent calls have failed, mostly with `connect`";
+    check("connect", |it| it.failed = 10, &[cause]);
+    check("connect", |it| it.failed = 9, &[]);
+    check("connect", |it| (it.requests, it.failed) = (2, 2), &[]);
+    check("connect", |it| (it.failed, it.streams_open) = (10, 1), &[]);
+    check("denied", |it| it.denied = 10, &[]);
 }

@@ -147,3 +147,29 @@ async fn controllers_with_different_states_are_reported() -> anyhow::Result<()> 
     let index = format!("different state at mesh index {}", indices[0]);
     check.fails("same-mesh", &[&index]).await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_never_formed_is_reported_once_and_without_retries() -> anyhow::Result<()> {
+    let mut cluster = Cluster::prepare(3, |_| ()).await?;
+    cluster.start(0)?;
+    // A single call that is retried until this timeout would outlast the command's limit.
+    let arguments = ["check", "--wait=0", "--timeout=1h"];
+    let output = wait::until_slow("c1 responds", Duration::from_secs(60), async || {
+        let output = cluster.cli(&arguments).await?;
+        ensure!(output.stdout.contains("\none-leader "), "{output:?}");
+        Ok(output)
+    })
+    .await?;
+    let problems = output
+        .stdout
+        .lines()
+        .skip(1)
+        .filter(|line| !line.contains(" ok "));
+    let names = Vec::from_iter(problems.flat_map(|line| line.split(' ').next()));
+    ensure!(names == ["controllers-respond", "one-leader"], "{output:?}");
+    ensure!(
+        output.code == Some(1) && output.stderr.contains("--all"),
+        "{output:?}"
+    );
+    Ok(())
+}

@@ -1,12 +1,14 @@
 //! Services and proxies that need attention.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use maille_tests::check::Checker;
 use maille_tests::fleet::Fleet;
-use maille_tests::mesh::{Mesh, NAMESPACE, object, service};
+use maille_tests::mesh::{Mesh, NAMESPACE, object, send_line, service};
 use maille_tests::sidecar::SidecarKind;
+use maille_tests::{gateway, ports, wait};
 use serde_json::{Value, json};
 use xds_api::node::OLDEST_SERVED_LEVEL;
 
@@ -17,9 +19,22 @@ async fn unhealthy_services_and_outdated_or_absent_proxies_are_reported() -> any
     let check = Checker::for_hosts(&mesh.cluster);
     check.passes("services-healthy").await?;
 
-    let typo = service("typo", "oen", "http").to_string();
-    mesh.cluster.apply(&typo).await?;
-    let words = ["shop/typo: a port has no healthy endpoint"];
+    let healthy = mesh.cluster.cli(&["check"]).await?;
+    let lines = healthy.stdout.lines().chain(healthy.stderr.lines());
+    ensure!(
+        healthy.code == Some(0) && lines.count() <= 12,
+        "{healthy:?}"
+    );
+
+    let listeners = [gateway::listener("http", "HTTP", ports::free().port())];
+    let edge = object("Gateway", "edge", &gateway::gateway_spec(&listeners));
+    mesh.cluster.apply(&edge).await?;
+    check.fails("gateways-run", &["shop/edge"]).await?;
+
+    let typo = mesh.add_services("http", &[("typo", "oen")]).await?[0];
+    check.run().await?.expect("services-healthy", "ok", &[])?;
+    ensure!(send_line(typo, "GET /").await?.status == 503);
+    let words = ["shop/typo (port 80 has no healthy endpoint: it selects no workload)"];
     check.warns("services-healthy", &words).await?;
     check
         .with_args(&["-n", "bank"])
@@ -46,7 +61,7 @@ async fn unhealthy_services_and_outdated_or_absent_proxies_are_reported() -> any
         .remove("one")
         .context("the server is missing")?;
     drop(server.application);
-    let words = ["shop/one, shop/typo:"];
+    let words = ["shop/one (port 80 has no healthy endpoint: shop/one fails its health check"];
     check.warns("services-healthy", &words).await?;
 
     let process = server.sidecar.process.take();
@@ -99,4 +114,32 @@ async fn an_envoy_is_listed_once() -> anyhow::Result<()> {
     let applied = cluster.cli(&["apply", "-f", &change, "--wait"]).await?;
     ensure!(applied.stderr.contains("2 proxies"), "{applied:?}");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn why_names_a_revoked_client_that_has_lost_its_registration() -> anyhow::Result<()> {
+    let mut mesh = Mesh::start("http", &["one"]).await?;
+    mesh.add_service("one", "one").await?;
+    let identity = mesh.caller.identity();
+    let cluster = &mesh.cluster;
+    cluster
+        .cli(&["ca", "revoke", &identity, "--reason=leak"])
+        .await?;
+    wait::until_slow(
+        "why names the revocation",
+        Duration::from_secs(60),
+        async || {
+            let workload = cluster
+                .cli(&["get", "workload", "caller", "-nshop", "-ojson"])
+                .await?;
+            let workload: Value = serde_json::from_str(&workload.stdout)?;
+            ensure!(workload["status"]["registered"] == false, "{workload}");
+            let why = cluster
+                .cli(&["why", "-nshop", "--from=caller", "http://one/"])
+                .await?;
+            ensure!(why.stdout.contains("sa/caller is revoked"), "{why:?}");
+            Ok(())
+        },
+    )
+    .await
 }

@@ -67,7 +67,7 @@ async fn lagging_rejecting_or_absent_native_envoy_and_grpc_clients_are_named() -
 async fn check_lagging_and_absent_sidecar(kind: SidecarKind) -> anyhow::Result<()> {
     let mut mesh = Mesh::start_with_kinds([SidecarKind::Native, kind], "http", &["one"]).await?;
     mesh.add_service("one", "one").await?;
-    let healthy = mesh.cluster.cli(&["check"]).await?;
+    let healthy = mesh.cluster.cli(&["check", "--all"]).await?;
     // Every controller has reported its clock.
     let clocks = format!("{} controller clock", mesh.cluster.controllers.len());
     ensure!(

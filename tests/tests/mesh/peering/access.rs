@@ -160,9 +160,11 @@ async fn an_invitation_works_once_and_peering_is_not_transitive() -> anyhow::Res
     await_status(north.import, 200).await?;
     west.scale_to_zero().await?;
     await_status(west.service, 200).await?;
-    west.await_text("check", "every Service port in use has a healthy endpoint")
-        .await?;
-    north.await_text("check", "shop/web.clusterset").await?;
+    west.await_text(
+        "check --all",
+        "every Service port in use has a healthy endpoint",
+    )
+    .await?;
     north
         .await_text("get serviceimports -n shop", "west.test 0/")
         .await?;
@@ -172,6 +174,7 @@ async fn an_invitation_works_once_and_peering_is_not_transitive() -> anyhow::Res
         response.status >= 500 && east.served() == served,
         "{response:?}"
     );
+    north.await_text("check", "shop/web.clusterset").await?;
     Ok(())
 }
 

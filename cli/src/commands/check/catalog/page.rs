@@ -21,6 +21,10 @@ here, and `-o json` has that link under `docs`.
 | `FAILED` | Something is wrong, or a query that the check needs has failed. | 1 |
 
 A check that does not apply to the cluster is omitted.
+
+The table has one row for each group whose checks all pass, and one for each problem. It leaves out
+the findings that follow from a failed controller or a lost quorum, and counts them. `--all` prints
+every check, as `-o json` always does.
 ";
 /// Each scope, with its heading and when its checks run.
 const SECTIONS: [(Scope, &str, &str); 4] = [
@@ -59,6 +63,7 @@ fn render() -> String {
 
 fn render_entry(entry: &Entry) -> String {
     let mut summary = format!("Verifies that {}.", entry.verifies);
+    summary += &format!(" Its group is `{}`.", entry.group);
     if entry.name != entry.display_name {
         summary += &format!(" Its name in JSON is `{}`.", entry.name);
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use cli_core::cluster::Cluster;
 use cli_core::traffic::PartyView;
-use xds_api::maille::v1::traffic_request::{Granularity, Perspective};
+use xds_api::maille::v1::traffic_request::{Dimension, Granularity, Perspective};
 use xds_api::maille::v1::{TrafficRequest, TrafficRow, TrafficSelector};
 
 use crate::commands::check::{CheckId, Finding};
@@ -16,13 +16,19 @@ const WINDOW_SECONDS: u32 = 10;
 /// Fewer failures say little about a replica.
 const MIN_FAILURES: u64 = 5;
 
-/// An application's errors are no fault of the mesh, so this is only a warning.
-pub(super) async fn finding(cluster: &Cluster, namespace: Option<&str>) -> Finding {
+/// An application's errors are no fault of the mesh, so this is only a warning. Omits the traffic of
+/// `failing_services`, which have their own finding.
+pub(super) async fn finding(
+    cluster: &Cluster,
+    namespace: Option<&str>,
+    failing_services: &[String],
+) -> Finding {
     let query = async |perspective: Perspective| {
         let request = TrafficRequest {
             window_seconds: WINDOW_SECONDS,
             perspective: perspective.into(),
             servers: Granularity::Workload.into(),
+            group_by: vec![Dimension::Service.into()],
             to: namespace.map(|namespace| TrafficSelector {
                 namespace: namespace.to_owned(),
                 ..TrafficSelector::default()
@@ -39,6 +45,7 @@ pub(super) async fn finding(cluster: &Cluster, namespace: Option<&str>) -> Findi
             Err(status) => return Finding::unknown(ID, status.message()),
         };
     let rows = clients.rows.iter().chain(&servers.rows);
+    let rows = rows.filter(|row| !is_to_any(row, failing_services));
     let failing = BTreeSet::from_iter(rows.filter_map(failing_replica));
     let unreachable = clients.silent_controllers.join(", ");
     let gap = format!("{unreachable} did not report its traffic");
@@ -50,6 +57,14 @@ pub(super) async fn finding(cluster: &Cluster, namespace: Option<&str>) -> Findi
     )
     .or_warning()
     .unknown_if((!unreachable.is_empty()).then_some(gap.as_str()))
+}
+
+/// Returns whether a row's traffic is addressed or routed to one of these `<namespace>/<service>`.
+fn is_to_any(row: &TrafficRow, services: &[String]) -> bool {
+    let ports = row.flow.iter().flat_map(|it| [&it.service, &it.backend]);
+    ports
+        .filter_map(|port| port.rsplit_once(':'))
+        .any(|(service, _)| services.iter().any(|other| other == service))
 }
 
 fn failing_replica(row: &TrafficRow) -> Option<String> {
