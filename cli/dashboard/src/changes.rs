@@ -12,6 +12,7 @@ use xds_api::maille::v1::MeshEvent;
 
 use super::calls::Call;
 use super::health::Health;
+use super::outages::is_proxy_of;
 
 /// A change up to this long before a failure may have caused it.
 pub(super) const LOOKBACK_SECONDS: u32 = 120;
@@ -84,11 +85,23 @@ fn effect(event: &MeshEvent, call: &Call, error: &str) -> Option<Relevance> {
         && event.action == "created"
         && error != "no_route"
         && !call.routes.contains(&object_name(event));
-    if is_other_route || !can_cause(event, error) {
+    if is_other_route || is_of_other_gateway(event, call) || !can_cause(event, error) {
         return None;
     }
     let namespaces = [&*call.client.namespace, &call.server.namespace];
     relevance(event, &call.services, &call.routes, &namespaces)
+}
+
+/// Returns whether a change configures gateways, and the call's client is not known to be one.
+fn is_of_other_gateway(event: &MeshEvent, call: &Call) -> bool {
+    let identity = &call.client_identity;
+    match &*event.kind {
+        _ if identity.is_empty() => false,
+        "Gateway" => !is_proxy_of(&event.namespace, &event.name, identity),
+        // These events do not name their Gateway, and no blame is better than a wrong one.
+        "GatewayClass" | "GatewayParameters" | "ListenerSet" => true,
+        _ => false,
+    }
 }
 
 /// Returns whether a change of this kind can cause an error.
@@ -218,6 +231,8 @@ mod tests {
             ("Deployment api lost", "no_endpoint", true),
             ("Deployment api gained", "fault", false),
             ("MeshSettings default changed", "HTTP 500", false),
+            ("Gateway edge changed", "HTTP 500", true),
+            ("Gateway other changed", "HTTP 500", false),
         ];
         for (change, error, expected) in cases {
             let words: Vec<&str> = change.split(' ').collect();
@@ -232,6 +247,7 @@ mod tests {
             };
             let mut call = failing_call(error);
             call.denying_policies.insert("shop/denying".to_owned());
+            call.client_identity = "spiffe://mesh.test/ns/shop/sa/edge-maille".to_owned();
             let is_blamed = cause(&call, &[event], 10, 1_100).is_some();
             assert_eq!(is_blamed, expected, "{change}, {error}");
         }

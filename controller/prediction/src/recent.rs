@@ -19,6 +19,8 @@ use controller_review::undeclared_target_port;
 pub(crate) const RECENT: &str = "recent";
 /// With the delay of a report, a repaired failure is gone within two minutes.
 const WINDOW_SECONDS: u32 = 60;
+/// The age from which a request without a response is worth naming.
+const STALLED_MILLIS: u64 = 5_000;
 /// The errors that are named, most frequent first.
 const MAX_ERRORS: usize = 3;
 /// The errors that strike every path. Any other error of one path says nothing about another.
@@ -148,6 +150,8 @@ impl Call {
     /// of this method and path, the other calls show whether the server is down.
     pub fn recent_failures(&self, traffic: &TrafficResponse) -> Option<WhyStep> {
         let (mut same, mut others) = (Totals::default(), Totals::default());
+        let mut waiting: u64 = 0;
+        let mut longest_millis = 0;
         for row in &traffic.rows {
             let Some((flow, stats)) = row.flow.as_ref().zip(row.stats.as_ref()) else {
                 continue;
@@ -163,6 +167,8 @@ impl Call {
             if !is_to_destination {
                 continue;
             }
+            waiting = waiting.saturating_add(stats.in_flight);
+            longest_millis = longest_millis.max(stats.oldest_in_flight_millis);
             let count = stats.requests.saturating_add(stats.connections);
             let failed = stats.failed.saturating_add(stats.connections_failed);
             let denied = stats.denied.saturating_add(stats.connections_denied);
@@ -183,18 +189,24 @@ impl Call {
         };
         let mut errors = Vec::from_iter(totals.errors);
         errors.sort_by_key(|(_, count)| Reverse(*count));
-        let failed = errors
-            .iter()
-            .map(|(_, count)| *count)
-            .reduce(u64::saturating_add)?;
-        let named = errors.iter().take(MAX_ERRORS);
-        let named = Vec::from_iter(named.map(|(error, count)| format!("{count} with `{error}`")));
         let place = match &self.destination {
             CallDestination::Service(service) => format!("to {service}"),
             CallDestination::Server(server) => format!("to {}", server.name),
             CallDestination::Rule(..) => "through this rule".to_owned(),
             CallDestination::Unrouted => "without a route".to_owned(),
         };
+        let counts = errors.iter().map(|(_, count)| *count);
+        let Some(failed) = counts.reduce(u64::saturating_add) else {
+            // Without a timeout, the calls to a hung application never fail.
+            let seconds = longest_millis / 1_000;
+            return (longest_millis >= STALLED_MILLIS).then(|| WhyStep {
+                topic: RECENT.to_owned(),
+                text: format!("{waiting} calls {place} wait for a response, for up to {seconds} s"),
+                ..WhyStep::default()
+            });
+        };
+        let named = errors.iter().take(MAX_ERRORS);
+        let named = Vec::from_iter(named.map(|(error, count)| format!("{count} with `{error}`")));
         let mut text = format!(
             "{failed} of {} {subject} {place} failed in the last minute: {}",
             totals.count,

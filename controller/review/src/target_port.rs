@@ -47,7 +47,9 @@ enum Declaration {
 pub fn undeclared_target_port(mesh: &Mesh, service: &Name, port: u16) -> Option<UndeclaredPort> {
     let spec = mesh.service(service)?;
     let index = spec.ports.iter().position(|it| it.port == port)?;
-    let selected = mesh.select(&service.namespace, &spec.selector);
+    let mut selected = mesh.select(&service.namespace, &spec.selector);
+    // A pod that is being replaced says nothing about the ports of its successors.
+    selected.retain(|workload| !mesh.instance(workload).is_some_and(|it| it.draining));
     let mut is_certain = true;
     for workload in &selected {
         match declaration(mesh, workload, &spec.ports[index]) {

@@ -91,31 +91,36 @@ struct UnhealthyIndex {
 impl UnhealthyIndex {
     fn update(&mut self, mesh: &Mesh) {
         for service in affected_services(&self.mesh, mesh) {
-            if unhealthy_port(mesh, &service).is_some() {
-                self.services.insert(service);
-            } else {
+            if unhealthy_ports(mesh, &service).is_empty() {
                 self.services.remove(&service);
+            } else {
+                self.services.insert(service);
             }
         }
         self.mesh = mesh.clone();
     }
 }
 
-/// Returns a Service's first port that has no healthy endpoint.
-fn unhealthy_port(mesh: &Mesh, name: &Name) -> Option<u16> {
-    let spec = mesh.service(name)?;
-    let lacks_endpoints = |port: &u16| {
-        let mut endpoints = mesh.endpoints(name, *port).into_iter();
-        !endpoints.any(|endpoint| endpoint.health == Health::Healthy)
-            && !has_remote_endpoint(mesh, name, *port)
+/// Returns the ports of a Service that have no healthy endpoint.
+fn unhealthy_ports(mesh: &Mesh, name: &Name) -> Vec<u16> {
+    let Some(spec) = mesh.service(name) else {
+        return Vec::new();
     };
-    let port = spec.ports.iter().map(|it| it.port).find(lacks_endpoints)?;
     // A Service that is only the parent of routes needs no endpoints: its backends have them.
     let mut routes = mesh.attached_routes(name).peekable();
     let is_only_a_parent = routes.peek().is_some()
         && mesh.select(&name.namespace, &spec.selector).is_empty()
         && !routes.any(|route| is_backend(mesh, route, name));
-    (!is_only_a_parent).then_some(port)
+    if is_only_a_parent {
+        return Vec::new();
+    }
+    let lacks_endpoints = |port: &u16| {
+        let mut endpoints = mesh.endpoints(name, *port).into_iter();
+        !endpoints.any(|endpoint| endpoint.health == Health::Healthy)
+            && !has_remote_endpoint(mesh, name, *port)
+    };
+    let ports = spec.ports.iter().map(|it| it.port);
+    ports.filter(lacks_endpoints).collect()
 }
 
 /// Returns whether a peered mesh has a healthy endpoint that takes a port's traffic.

@@ -21,15 +21,17 @@ pub(super) const SHORT_WINDOW_SECONDS: u32 = 10;
 #[derive(Debug, Default)]
 pub(super) struct RecentCalls {
     called: BTreeSet<Name>,
-    /// By the Service that a route selected, or else by the one that was called.
-    pub(super) results: BTreeMap<Name, CallResults>,
+    /// By the Service port that a route selected, or else by the one that was called.
+    pub(super) results: BTreeMap<(Name, u16), CallResults>,
 }
 
-/// How the requests and connections to one Service ended.
+/// How the requests and connections to one Service port ended.
 #[derive(Debug, Default)]
 pub(super) struct CallResults {
     pub(super) succeeded: u64,
     pub(super) denied: u64,
+    /// The streams and connections that are open, and so have no result yet.
+    pub(super) open: u64,
     /// The failures, by their `Flow.error`.
     pub(super) errors: BTreeMap<String, u64>,
 }
@@ -62,19 +64,19 @@ impl RecentCalls {
     }
 
     pub(super) fn add(&mut self, flow: Flow, stats: &TrafficStats) {
-        let service = service_of(&flow.service);
-        self.called.extend(service.clone());
-        let Some(target) = service_of(&flow.backend).or(service) else {
+        let service = service_port(&flow.service);
+        self.called.extend(service.clone().map(|(name, _)| name));
+        let Some(target) = service_port(&flow.backend).or(service) else {
             return;
         };
-        self.called.insert(target.clone());
+        self.called.insert(target.0.clone());
         let results = self.results.entry(target).or_default();
         let failed = stats.total_failed();
         let denied = stats.total_denied();
-        // A Service whose clients keep their streams and connections open completes nothing.
         let open = stats.streams_open.saturating_add(stats.connections_open);
         let completed = stats.total().saturating_sub(failed.saturating_add(denied));
-        results.succeeded = results.succeeded.saturating_add(completed.max(open));
+        results.succeeded = results.succeeded.saturating_add(completed);
+        results.open = results.open.saturating_add(open);
         results.denied = results.denied.saturating_add(denied);
         if failed > 0 {
             let count = results.errors.entry(flow.error).or_default();
@@ -96,8 +98,8 @@ impl RecentCalls {
 }
 
 /// Parses `<namespace>/<service>:<port>`.
-fn service_of(port: &str) -> Option<Name> {
-    let (service, _) = port.rsplit_once(':')?;
+fn service_port(label: &str) -> Option<(Name, u16)> {
+    let (service, port) = label.rsplit_once(':')?;
     let (namespace, name) = service.split_once('/')?;
-    Some(Name::new(namespace, name))
+    Some((Name::new(namespace, name), port.parse().ok()?))
 }

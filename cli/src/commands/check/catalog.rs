@@ -510,7 +510,8 @@ checks! {
             verifies: "every Service in use has a healthy endpoint and serves some calls"
             cause: "A Service port has no healthy endpoint, or all of a Service's recent calls \
                 have failed. A Service on Kubernetes, or one without endpoints, may be scaled to \
-                zero, so it is listed only while calls to it fail. Denied calls do not count."
+                zero, so it is listed only while calls to it fail. Denied calls do not count, and \
+                neither do those that still wait: the dashboard and `maille why` show both."
             remedy: "Correct the cause that the finding gives. `maille get service NAME -o yaml` \
                 shows the endpoints, and `maille routes` the errors."
         ReplicasServe "replicas-serve"

@@ -156,3 +156,33 @@ fn recent_failures_are_those_of_the_call() {
         assert_eq!(recent(line).as_deref(), expected, "{line}");
     }
 }
+
+#[test]
+fn requests_that_hang_are_recent_too() {
+    let cluster = cluster(&[site(json!({}))]);
+    let question = request("client http://web/");
+    let prediction = as_user_of_shop(|it| explain(cluster.0.state.mesh(), it, &question));
+    let call = prediction.unwrap().call.unwrap();
+    let recent = |oldest_in_flight_millis| {
+        let row = api::TrafficRow {
+            flow: Some(api::Flow {
+                service: "shop/web:80".into(),
+                ..api::Flow::default()
+            }),
+            stats: Some(api::TrafficStats {
+                in_flight: 20,
+                oldest_in_flight_millis,
+                ..api::TrafficStats::default()
+            }),
+            ..api::TrafficRow::default()
+        };
+        let traffic = api::TrafficResponse {
+            rows: vec![row],
+            ..api::TrafficResponse::default()
+        };
+        call.recent_failures(&traffic).map(|step| step.text)
+    };
+    assert_eq!(recent(300), None);
+    let expected = "20 calls to shop/web:80 wait for a response, for up to 18 s";
+    assert_eq!(recent(18_500).as_deref(), Some(expected));
+}

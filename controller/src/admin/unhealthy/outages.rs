@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 
 use xds_api::maille::v1::{Outage, UnhealthyServicesResponse};
 
-use super::{UnhealthyIndex, unhealthy_port};
+use super::{UnhealthyIndex, unhealthy_ports};
 use crate::admin::usage::{CallResults, RecentCalls};
 use controller_model::gateway::Resolver;
-use controller_model::{Kind, Mesh, Name, ServiceEndpoint};
+use controller_model::{Kind, Mesh, Name, ObjectKey, ServiceEndpoint};
 use controller_review::undeclared_target_port;
 use controller_xds::gateway_replicas;
 
@@ -49,10 +49,11 @@ pub(super) fn list(
     response
 }
 
+/// Also lists the Gateways of other namespaces that serve a route of an included one.
 fn gateways(mesh: &Mesh, includes: &dyn Fn(&str) -> bool) -> Causes {
     let mut resolver = Resolver::new(mesh);
     let mut causes = Causes::new();
-    for name in mesh.gateways().keys().filter(|it| includes(&it.namespace)) {
+    for name in mesh.gateways().keys() {
         let running = gateway_replicas(mesh, name).filter(|proxy| proxy.silence.is_none());
         let mut running = running.peekable();
         let cause = match running.peek() {
@@ -66,8 +67,13 @@ fn gateways(mesh: &Mesh, includes: &dyn Fn(&str) -> bool) -> Causes {
         let Some(gateway) = resolver.gateway(name) else {
             continue;
         };
-        let is_scaled_to_zero = gateway.parameters.min_replicas() == 0;
-        if !is_scaled_to_zero && gateway.listeners.iter().any(|listener| listener.is_served) {
+        let mut routes = mesh.routes_of_parent(&ObjectKey::new(Kind::Gateway, name.clone()));
+        routes.retain(|route| includes(&route.name.namespace));
+        let is_missed = gateway.listeners.iter().any(|listener| {
+            let has_included_route = || routes.iter().any(|it| listener.has_route(mesh, it));
+            listener.is_served && (includes(&name.namespace) || has_included_route())
+        });
+        if is_missed && gateway.parameters.min_replicas() > 0 {
             causes.insert(name.clone(), cause.to_owned());
         }
     }
@@ -95,31 +101,47 @@ fn services(
 ) -> Causes {
     let mesh = &index.mesh;
     let mut causes = Causes::new();
-    for name in index.services.iter().filter(|it| includes(&it.namespace)) {
-        let mut results = windows.iter().filter_map(|calls| calls.results.get(name));
-        let has_failures = results.any(|results| results.failed() > 0);
-        // On Kubernetes, such a Service may also be starting, or be outside the mesh.
-        if has_failures || !mesh.is_k8s_namespace(&name.namespace) {
-            let cause = missing_endpoints(mesh, name, has_failures);
-            causes.extend(cause.map(|cause| (name.clone(), cause)));
+    // The ports that are called come first, because another port's fault explains no failure.
+    for ((name, port), results) in windows.iter().flat_map(|calls| &calls.results) {
+        if !includes(&name.namespace) || causes.contains_key(name) {
+            continue;
         }
+        let lacks_endpoints = index.services.contains(name)
+            && results.failed() > 0
+            && unhealthy_ports(mesh, name).contains(port);
+        let cause = if lacks_endpoints {
+            missing_endpoints(mesh, name, *port)
+        } else {
+            failing_calls(mesh, name, *port, results)
+        };
+        causes.extend(cause.map(|cause| (name.clone(), cause)));
     }
-    for (name, results) in windows.iter().flat_map(|calls| &calls.results) {
-        if includes(&name.namespace) && !causes.contains_key(name) {
-            causes.extend(failing_calls(mesh, name, results).map(|cause| (name.clone(), cause)));
+    for name in index.services.iter().filter(|it| includes(&it.namespace)) {
+        // On Kubernetes, such a Service may also be starting, or be outside the mesh.
+        if !causes.contains_key(name) && !mesh.is_k8s_namespace(&name.namespace) {
+            causes.extend(idle_fault(mesh, name).map(|cause| (name.clone(), cause)));
         }
     }
     causes
 }
 
-/// Says why a Service lacks a healthy endpoint. Without any endpoint it may be scaled to zero,
-/// which matters only if calls fail.
-fn missing_endpoints(mesh: &Mesh, service: &Name, has_failures: bool) -> Option<String> {
-    let port = unhealthy_port(mesh, service)?;
+/// Describes a fault that needs no failed call as evidence: endpoints that are all unhealthy, or
+/// workloads that have none of the Service's ports. Any other Service may be scaled to zero.
+fn idle_fault(mesh: &Mesh, service: &Name) -> Option<String> {
+    let unhealthy = unhealthy_ports(mesh, service);
+    let has_no_healthy_port = unhealthy.len() == mesh.service(service)?.ports.len();
+    let port = unhealthy.into_iter().find(|port| {
+        !mesh.endpoints(service, *port).is_empty()
+            || (has_no_healthy_port && undeclared_target_port(mesh, service, *port).is_some())
+    })?;
+    missing_endpoints(mesh, service, port)
+}
+
+/// Says why a Service port lacks a healthy endpoint.
+fn missing_endpoints(mesh: &Mesh, service: &Name, port: u16) -> Option<String> {
     let reason = match mesh.endpoints(service, port).first() {
         Some(endpoint) => unhealthy_endpoint(mesh, endpoint),
-        None if has_failures => absent_endpoint(mesh, service, port)?,
-        None => return None,
+        None => absent_endpoint(mesh, service, port)?,
     };
     Some(format!("port {port} has no healthy endpoint: {reason}"))
 }
@@ -157,26 +179,27 @@ fn absent_endpoint(mesh: &Mesh, service: &Name, port: u16) -> Option<String> {
     Some(format!("{name} {reason}"))
 }
 
-/// Describes a Service's calls if all of them have failed. A denial may be intended, so denials
-/// count only if they have another cause than the policy.
-fn failing_calls(mesh: &Mesh, service: &Name, results: &CallResults) -> Option<String> {
+/// Describes the calls of a Service port if all of them have failed. A denial may be intended, so
+/// denials count only if they have another cause than the policy.
+fn failing_calls(mesh: &Mesh, service: &Name, port: u16, results: &CallResults) -> Option<String> {
     let failed = results.failed();
-    if results.succeeded > 0 || (failed == 0 && results.denied == 0) {
+    // The clients of a streaming Service complete few calls, except those that fail.
+    if results.succeeded > 0 || failed.saturating_add(results.denied) <= results.open {
         return None;
     }
-    let mut ports = mesh.service(service).into_iter().flat_map(|it| &it.ports);
-    if let Some(cause) = ports.find_map(|it| undeclared_target_port(mesh, service, it.port)) {
+    if let Some(cause) = undeclared_target_port(mesh, service, port)
+        && (failed > 0 || cause.explains_denial(mesh))
+    {
         return Some(format!("no call succeeds: {cause}"));
     }
     if failed < MIN_FAILURES {
         return None;
     }
     let (error, _) = results.errors.iter().max_by_key(|(_, count)| **count)?;
+    let cause = format!("all recent calls to port {port} have failed");
     if error.is_empty() {
         // The load reports of Envoy and gRPC name no error.
-        return Some("all recent calls have failed".to_owned());
+        return Some(cause);
     }
-    Some(format!(
-        "all recent calls have failed, mostly with `{error}`"
-    ))
+    Some(format!("{cause}, mostly with `{error}`"))
 }

@@ -114,10 +114,39 @@ fn a_service_has_an_outage_only_if_none_of_its_calls_succeeds() {
         let found = outages::list(&index, &|_| true, &[calls]).outages;
         assert_eq!(Vec::from_iter(found.iter().map(|it| &it.cause)), expected);
     };
-    let cause = "all recent calls have failed, mostly with `connect`";
+    let cause = "all recent calls to port 80 have failed, mostly with `connect`";
     check("connect", |it| it.failed = 10, &[cause]);
     check("connect", |it| it.failed = 9, &[]);
     check("connect", |it| (it.requests, it.failed) = (2, 2), &[]);
-    check("connect", |it| (it.failed, it.streams_open) = (10, 1), &[]);
+    check(
+        "connect",
+        |it| (it.failed, it.streams_open) = (10, 1),
+        &[cause],
+    );
+    check("connect", |it| (it.failed, it.streams_open) = (10, 50), &[]);
     check("denied", |it| it.denied = 10, &[]);
+}
+
+#[test]
+fn a_wrong_target_port_is_blamed_only_for_its_own_port() {
+    let check = |ports: &str, error: &str, change: fn(&mut TrafficStats), expected: &[&str]| {
+        let (mut log, mut index) = (TestLog::new(), UnhealthyIndex::default());
+        let declared = "ports: [{name: http, port: 8080}], addresses";
+        let objects = service("a").replace("[{port: 80}]", ports)
+            + &workload("one", "a").replace("addresses", declared);
+        log.put(&objects).into_result().unwrap();
+        index.update(log.state.mesh());
+        let mut calls = RecentCalls::default();
+        call(&mut calls, "a", error, change);
+        let found = outages::list(&index, &|_| true, &[calls]).outages;
+        assert_eq!(found.len(), expected.len(), "{found:?}");
+        for (outage, text) in found.iter().zip(expected) {
+            assert!(outage.cause.contains(text), "{found:?}");
+        }
+    };
+    let two = "[{name: a, port: 80, targetPort: http}, {name: b, port: 90, targetPort: other}]";
+    check(two, "HTTP 500", |it| it.failed = 10, &["`HTTP 500`"]);
+    check(two, "denied", |it| it.denied = 10, &[]);
+    let one = "[{port: 80, targetPort: other}]";
+    check(one, "", |it| it.requests = 0, &["targetPort"]);
 }

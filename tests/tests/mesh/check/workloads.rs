@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use maille_tests::check::Checker;
 use maille_tests::fleet::Fleet;
-use maille_tests::mesh::{Mesh, NAMESPACE, object, send_line, service};
+use maille_tests::mesh::{Mesh, NAMESPACE, object, object_in, send_line, service};
 use maille_tests::sidecar::SidecarKind;
 use maille_tests::{gateway, ports, wait};
 use serde_json::{Value, json};
@@ -27,9 +27,19 @@ async fn unhealthy_services_and_outdated_or_absent_proxies_are_reported() -> any
     );
 
     let listeners = [gateway::listener("http", "HTTP", ports::free().port())];
-    let edge = object("Gateway", "edge", &gateway::gateway_spec(&listeners));
-    mesh.cluster.apply(&edge).await?;
+    let mut spec = gateway::gateway_spec(&listeners);
+    spec["listeners"][0]["allowedRoutes"] = json!({"namespaces": {"from": "All"}});
+    mesh.cluster
+        .apply(&object("Gateway", "edge", &spec))
+        .await?;
     check.fails("gateways-run", &["shop/edge"]).await?;
+    // Another team learns of it only if it depends on the Gateway.
+    let team = check.with_args(&["-n", "team"]);
+    team.run().await?.expect("gateways-run", "ok", &[])?;
+    let route = json!({"parentRefs": [gateway::parent()], "rules": [{}]});
+    let route = object_in("team", "HTTPRoute", "site", &route);
+    mesh.cluster.apply(&route).await?;
+    team.fails("gateways-run", &["shop/edge"]).await?;
 
     let typo = mesh.add_services("http", &[("typo", "oen")]).await?[0];
     check.run().await?.expect("services-healthy", "ok", &[])?;
