@@ -188,6 +188,7 @@ async fn a_workload_or_service_resolves_to_a_ready_meshed_pod() {
         ("deployment.apps/api", Some("app%3Dapi,track+notin+(a,b)")),
         ("svc/api", Some("app%3Dapi")),
         ("pod/ready", None),
+        ("shop/ready", None),
     ] {
         let run = run(&format!("proxy --pod {target} status"), json!({})).await;
         let last = &run.requests.last().unwrap().target;
@@ -200,9 +201,7 @@ async fn a_workload_or_service_resolves_to_a_ready_meshed_pod() {
             assert!(run.requests[1].target.starts_with(&list), "{run:#?}");
         }
     }
-    for (target, code, expected) in [("sts/api", 3, "does not exist"), ("shop/api", 2, "-n")] {
-        let run = run(&format!("proxy --pod {target} status"), json!({})).await;
-        assert_eq!(run.finished.code, Some(code), "{run:#?}");
-        assert!(run.finished.stderr.contains(expected), "{run:#?}");
-    }
+    let run = run("proxy --pod sts/api status", json!({})).await;
+    assert_eq!(run.finished.code, Some(3), "{run:#?}");
+    assert!(run.finished.stderr.contains("does not exist"), "{run:#?}");
 }
