@@ -128,7 +128,7 @@ async function sixTapsLeaveRoomForAPage(page) {
 }
 
 async function anOutageDoesNotDisplaceItsCause(page) {
-  const allFail = /Service web: all recent calls have failed/;
+  const allFail = /Service web: all recent calls to port 80 have failed/;
   await loadUntil(page, "resource?ns=shop&kind=Service&name=web", async () => assert.match(await page.innerText("#live"), allFail));
   await page.goto(`${dashboard}graph`);
   assert.match(await firstProblem(page).innerText(), /Denied by shop\/no-web/);
