@@ -48,8 +48,8 @@ impl UnhealthyServices {
         services
     }
 
-    /// Lists the outages in the namespaces that `includes` accepts. `calls` are those of a short and
-    /// of a long window.
+    /// Lists the outages in the namespaces that `includes` accepts. `calls` are those of a short
+    /// and of a long window.
     pub(super) async fn list(
         &self,
         includes: impl Fn(&str) -> bool + Send + 'static,

@@ -84,7 +84,8 @@ impl LeaseTable {
         self.leases.contains_key(key)
     }
 
-    /// Returns whether a host keeps renewing its lease, which shows that hosts can reach the leader.
+    /// Returns whether a host keeps renewing its lease, which shows that hosts can reach the
+    /// leader.
     pub(super) fn is_steady(&self, key: &LeaseKey, now: Instant) -> bool {
         self.leases.get(key).is_some_and(|it| it.is_steady(now))
     }

@@ -119,7 +119,8 @@ mod tests {
     use super::*;
     use crate::testing::TestLog;
 
-    /// `expected` has the admitted ones among `exit`, `gold`, `iron` and `new`, which has no object.
+    /// `expected` has the admitted ones among `exit`, `gold`, `iron` and `new`, which has no
+    /// object.
     fn check(allowed: &str, owner: &str, expected: &str) {
         let mut log = TestLog::new();
         let mut objects = format!(

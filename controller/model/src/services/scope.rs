@@ -1,5 +1,6 @@
 //! The Services that a workload declares that it calls. Its Envoy gets only those, so that its
-//! memory does not grow with the mesh. A native sidecar preloads them, and fetches others on demand.
+//! memory does not grow with the mesh. A native sidecar preloads them, and fetches others on
+//! demand.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -95,7 +95,8 @@ macro_rules! declare_objects {
                 match self { $(Self::$kind(object) => object.spec.attached_target(),)* }
             }
 
-            /// Returns the selection if the object is a policy without a target, for its own namespace.
+            /// Returns the selection if the object is a policy without a target, for its own
+            /// namespace.
             pub fn selection(&self) -> Option<WorkloadSelection<'_>> {
                 if let Self::AuthorizationPolicy(policy) = self {
                     let is_local = policy.spec.target_ref.is_none() && !policy.spec.is_mesh_wide();

@@ -16,8 +16,8 @@ const WINDOW_SECONDS: u32 = 10;
 /// Fewer failures say little about a replica.
 const MIN_FAILURES: u64 = 5;
 
-/// An application's errors are no fault of the mesh, so this is only a warning. Omits the traffic of
-/// `failing_services`, which have their own finding.
+/// An application's errors are no fault of the mesh, so this is only a warning. Omits the traffic
+/// of `failing_services`, which have their own finding.
 pub(super) async fn finding(
     cluster: &Cluster,
     namespace: Option<&str>,

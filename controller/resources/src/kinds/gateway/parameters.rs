@@ -123,8 +123,8 @@ pub struct GatewayParametersSpec {
     pub load_balancer_source_ranges: Vec<String>,
 }
 
-/// The annotation in a Gateway's `spec.infrastructure` that pins its image, as `<repository>:<tag>`.
-/// It takes precedence over the parameters.
+/// The annotation in a Gateway's `spec.infrastructure` that pins its image, as
+/// `<repository>:<tag>`. It takes precedence over the parameters.
 pub const IMAGE_ANNOTATION: &str = "config.maille.dev/proxy-image";
 
 /// A version of the proxy's image. The repository is always that of the installation, because the

@@ -287,8 +287,9 @@ fn eds_cluster_config(
     }
 }
 
-/// Returns the HTTP version for a port's endpoints. A sidecar converts requests for its application,
-/// so only `Workload`s without one need their declared protocol. Envoy has one for a whole cluster.
+/// Returns the HTTP version for a port's endpoints. A sidecar converts requests for its
+/// application, so only `Workload`s without one need their declared protocol. Envoy has one for a
+/// whole cluster.
 fn service_protocol(mesh: &Mesh, port: &ServicePortRef) -> UpstreamProtocolOptions {
     // This spares a Service of pods the list of its endpoints.
     let has_workloads = in_namespace(mesh.workloads(), &port.service.namespace)

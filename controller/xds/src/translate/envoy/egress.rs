@@ -80,7 +80,8 @@ pub(super) fn listener(
     let ranges = networks.iter();
     let ranges = ranges.map(|network| chain::cidr_range(network.addr(), network.prefix_len()));
     let ranges: Vec<CidrRange> = ranges.collect();
-    // Envoy cannot tell a `tcp` host from the port's other servers, and must not bypass its gateway.
+    // Envoy cannot tell a `tcp` host from the port's other servers, and must not bypass its
+    // gateway.
     let hides_gateway = builder.targets.iter().any(|target| {
         let protocol = target.port.app_protocol;
         target.gateway().is_some() && !protocol.is_http() && !protocol.is_tls()

@@ -1,7 +1,8 @@
 //! The lists `preload/…`: the listeners that a sidecar fetches before their first use, so that a
 //! first call works while no controller is reachable.
 //!
-//! A list only names them. The sidecar subscribes to each, and so can evict those that it never uses.
+//! A list only names them. The sidecar subscribes to each, and so can evict those that it never
+//! uses.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

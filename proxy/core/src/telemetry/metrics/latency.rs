@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use xds_api::traffic::MAX_HISTOGRAM_BUCKETS;
 
-/// The default bounds, from a cache hit on the same host to the longest request that users wait for.
+/// The default bounds, from a cache hit on the same host to the longest request that users wait
+/// for.
 const DEFAULT_BOUNDS_MS: [u64; 17] = [
     1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 2_000, 3_000, 4_000, 5_000, 10_000, 20_000, 30_000,
 ];

@@ -16,7 +16,8 @@ pub(super) type SharedSettings = Arc<RwLock<Settings>>;
 pub(super) struct Settings {
     /// Empty means the defaults.
     bucket_millis: Vec<u64>,
-    /// The additional labels, by the `workload` label. A scrape adds them, so they create no series.
+    /// The additional labels, by the `workload` label. A scrape adds them, so they create no
+    /// series.
     pub(super) labels: HashMap<Option<Arc<str>>, BTreeMap<String, String>>,
 }
 
