@@ -153,7 +153,7 @@ resources:
     cpu: 100m
     memory: 64Mi
   limits:
-    # Enough for 9,000 meshed pods with three controllers.
+    # Enough for 6,500 meshed pods with three controllers.
     # From 70% of this, a controller sheds load. See docs/reference/performance.md#sizing.
     memory: 1Gi
 
