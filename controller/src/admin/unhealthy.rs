@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tonic::Status;
 use xds_api::maille::v1::UnhealthyServicesResponse;
 
+use self::outages::idle_fault;
 use super::usage::RecentCalls;
 use controller_core::util::analysis;
 use controller_core::util::backlog::BACKLOG;
@@ -86,16 +87,23 @@ struct UnhealthyIndex {
     /// The mesh that `services` describes.
     mesh: Mesh,
     services: BTreeSet<Name>,
+    /// Those of `services` that have an [`idle_fault`]. The others may be scaled to zero, and a
+    /// mesh can have thousands of them.
+    faulty: BTreeSet<Name>,
 }
 
 impl UnhealthyIndex {
     fn update(&mut self, mesh: &Mesh) {
         for service in affected_services(&self.mesh, mesh) {
+            self.faulty.remove(&service);
             if unhealthy_ports(mesh, &service).is_empty() {
                 self.services.remove(&service);
-            } else {
-                self.services.insert(service);
+                continue;
             }
+            if idle_fault(mesh, &service).is_some() {
+                self.faulty.insert(service.clone());
+            }
+            self.services.insert(service);
         }
         self.mesh = mesh.clone();
     }

@@ -116,7 +116,7 @@ fn services(
         };
         causes.extend(cause.map(|cause| (name.clone(), cause)));
     }
-    for name in index.services.iter().filter(|it| includes(&it.namespace)) {
+    for name in index.faulty.iter().filter(|it| includes(&it.namespace)) {
         // On Kubernetes, such a Service may also be starting, or be outside the mesh.
         if !causes.contains_key(name) && !mesh.is_k8s_namespace(&name.namespace) {
             causes.extend(idle_fault(mesh, name).map(|cause| (name.clone(), cause)));
@@ -127,7 +127,7 @@ fn services(
 
 /// Describes a fault that needs no failed call as evidence: endpoints that are all unhealthy, or
 /// workloads that have none of the Service's ports. Any other Service may be scaled to zero.
-fn idle_fault(mesh: &Mesh, service: &Name) -> Option<String> {
+pub(super) fn idle_fault(mesh: &Mesh, service: &Name) -> Option<String> {
     let unhealthy = unhealthy_ports(mesh, service);
     let has_no_healthy_port = unhealthy.len() == mesh.service(service)?.ports.len();
     let port = unhealthy.into_iter().find(|port| {

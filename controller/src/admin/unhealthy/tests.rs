@@ -58,6 +58,25 @@ fn the_index_follows_services_workloads_and_routes() {
 }
 
 #[test]
+fn a_query_examines_no_service_that_is_scaled_to_zero() {
+    let (mut log, mut index) = (TestLog::new(), UnhealthyIndex::default());
+    let mut check = |yaml: String, expected: &[&str]| {
+        log.put(&yaml).into_result().unwrap();
+        index.update(log.state.mesh());
+        let found = Vec::from_iter(index.faulty.iter().map(Name::to_string));
+        assert_eq!(found, expected, "after {yaml}");
+    };
+    let with_port = |app: &str, port: u16| {
+        let ports = format!("ports: [{{name: http, port: {port}}}], addresses");
+        workload("one", app).replace("addresses", &ports)
+    };
+    check(service("a") + &service("b"), &[]);
+    check(with_port("a", 8080), &["shop/a"]);
+    check(with_port("b", 8080), &["shop/b"]);
+    check(with_port("b", 80), &[]);
+}
+
+#[test]
 fn a_change_affects_only_the_services_that_select_the_workload() {
     let mut log = TestLog::new();
     log.put(&(service("a") + &service("b")))
