@@ -36,8 +36,9 @@ dev: setup
 	@$(BIN)/maille dev $(ARGS)
 
 # Needs only cargo.
-test: build-tests
+test: binaries
 	@tests/run test core
+	@tests/run check
 
 # The unit tests of the changed crates, and their mesh tests. BASE: the commit to compare with.
 test-changed: setup

@@ -149,12 +149,15 @@ impl Class {
 
     /// Returns the number of tests that run at a time.
     pub(crate) fn threads(self) -> usize {
-        let processors = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         match self {
             Self::Exclusive => 1,
             // Even these tests wait for a third of their time.
-            Self::Shared => processors + 1,
-            Self::Waiting => processors * 3,
+            Self::Shared => processors() + 1,
+            Self::Waiting => processors() * 3,
         }
     }
+}
+
+pub(crate) fn processors() -> usize {
+    std::thread::available_parallelism().map_or(1, NonZeroUsize::get)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Child, Command};
 
 use anyhow::ensure;
 use serde::Deserialize;
@@ -11,11 +11,15 @@ use crate::process::output;
 use crate::table::{self, Class, Table, Tier, Unit};
 
 /// The table's name for the unit tests of all libraries.
-const LIBRARIES: &str = "lib";
+pub(crate) const LIBRARIES: &str = "lib";
 /// Tests in a module of this name are too long for CI.
 const FULL_TIER_MODULE: &str = "full_tier";
 /// The directory of the binaries under test.
 pub(crate) const BINARIES: &str = "MAILLE_BIN";
+/// The number of tests that an executable runs at a time.
+pub(crate) const THREADS: &str = "RUST_TEST_THREADS";
+/// With the whole workspace selected, features always unify alike, and nothing is compiled twice.
+const BUILD_ARGUMENTS: [&str; 3] = ["test", "--workspace", "--no-run"];
 
 /// The part of cargo's message `compiler-artifact` that describes an executable.
 #[derive(Debug, Deserialize)]
@@ -49,12 +53,18 @@ pub(crate) struct Test<'a> {
     pub(crate) unit: &'a Unit,
 }
 
-/// Returns the commands that build test targets. With the whole workspace selected, features
-/// always unify alike, and nothing is compiled twice.
+/// Starts to build the unit tests of the libraries, at the lowest priority.
+pub(crate) fn start_building_libraries() -> std::io::Result<Child> {
+    let mut command = Command::new("nice");
+    command.args(["-n", "19", "cargo"]).args(BUILD_ARGUMENTS);
+    command.arg("--lib").spawn()
+}
+
+/// Returns the commands that build test targets.
 pub(crate) fn build_commands(targets: &BTreeSet<&str>) -> Vec<Command> {
     let cargo = |selection| {
         let mut command = Command::new("cargo");
-        command.args(["test", "--workspace", "--no-run", selection]);
+        command.args(BUILD_ARGUMENTS).arg(selection);
         command
     };
     let mut commands = Vec::new();
@@ -172,7 +182,7 @@ impl Executable<'_> {
         command
             .current_dir(&package_directory)
             .env("CARGO_MANIFEST_DIR", package_directory)
-            .env("RUST_TEST_THREADS", class.threads().to_string())
+            .env(THREADS, class.threads().to_string())
             .env("RUSTC_BOOTSTRAP", "1")
             .args(["-Zunstable-options", "--report-time"])
             .args(["--include-ignored", "--exact"])

@@ -139,6 +139,26 @@ fn only_the_qualification_runs_the_full_tier() -> Result<()> {
 }
 
 #[test]
+fn libraries_and_other_targets_each_run_although_the_other_fails() -> Result<()> {
+    let repository = Repository::with_units("{name: a, tests: [lib, web]}")?;
+    let (passing, failing) = ("#[test] fn a() {}", "#[test] fn a() { panic!() }");
+    for (library, other, error) in [
+        (failing, passing, "failed: a (Shared)"),
+        (passing, failing, "failed: web (Shared)"),
+        (failing, failing, "failed: web (Shared), a (Shared)"),
+        ("fn", passing, "could not compile `a`"),
+    ] {
+        repository.write("src/lib.rs", library)?;
+        repository.write("tests/web.rs", other)?;
+        repository.fails("test g", error)?;
+    }
+    repository.write("src/lib.rs", passing)?;
+    repository.passes("test g --only=lib::a", "a (Shared) passed")?;
+    repository.fails("test g --only=lib::gone", "no such test")?;
+    Ok(())
+}
+
+#[test]
 fn an_interrupted_run_resumes() -> Result<()> {
     for interruption in ["kill -INT $PPID; exec sleep 600", "kill -KILL $PPID"] {
         let repository = Repository::with_units(&format!(
