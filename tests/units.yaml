@@ -171,6 +171,13 @@
         - mesh::security::rotation::by_hand::a_running_mesh_moves_under_a_company_ca_and_renews_without_a_failed_request
         - mesh::security::rotation::cluster_secrets::a_crash_at_each_step_loses_no_request_write_or_snapshot
         - mesh::security::rotation::spiffe::go_spiffe_keeps_its_mtls_and_its_bundle_through_renewals_and_a_rotation
+    # It waits for two minutes. In CI, core/hosts joins with tokens, and security rotates a root.
+    - {name: old-tokens, tier: full, class: waiting, tests: [mesh::fleet::joining::a_token_survives_two_root_rotations]}
+    # In CI, telemetry follows the dashboard to two failures in a browser.
+    - name: dashboard-incident
+      tier: full
+      peers: [browser]
+      tests: [mesh::traffic::browser::every_page_stays_true_during_an_incident]
     # In CI, core/controllers and partitions inject these faults.
     - {name: versions, tier: full, tests: [mesh::controllers::monotonic_versions]}
     # In CI, grpc runs these routes with grpc-go, and core/hosts switches the ports of native proxies.
@@ -224,7 +231,6 @@
       class: waiting
       tests:
         - mesh::check::breakages
-        - mesh::fleet::joining::a_token_survives_two_root_rotations
         - mesh::gateway::acme
         - mesh::security::expired_certificates
     - {name: security, peers: [spiffe], tests: [mesh::security::jwt_native_and_envoy, mesh::security::rotation]}
@@ -249,6 +255,10 @@
       tests:
         - mesh::clients::abusive_xds_clients::stalled_clients
         - mesh::hosts::application_ports::a_new_firewall_rule_reaches_a_pooled_connection
+    # These prove that the crash test, which CI runs, detects a controller that loses writes.
+    - name: injected-losses
+      tier: full
+      tests: [kills::loss_by_a_diverged_log_is_detected, kills::loss_by_early_flush_is_detected]
     # In CI, the demo in peering fails over, and routing splits requests.
     - name: repetitions
       tier: full
