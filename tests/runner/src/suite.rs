@@ -116,7 +116,8 @@ impl Step {
         let start = Instant::now();
         let has_passed = self.command.status()?.success();
         let outcome = if has_passed { "passed" } else { "FAILED" };
-        let (label, seconds) = (self.label, start.elapsed().as_secs());
+        let label = self.label;
+        let seconds = start.elapsed().as_secs();
         println!("tests/run: {label} {outcome} in {seconds} s");
         Ok(StepResult { label, has_passed })
     }

@@ -141,7 +141,8 @@ fn only_the_qualification_runs_the_full_tier() -> Result<()> {
 #[test]
 fn libraries_and_other_targets_each_run_although_the_other_fails() -> Result<()> {
     let repository = Repository::with_units("{name: a, tests: [lib, web]}")?;
-    let (passing, failing) = ("#[test] fn a() {}", "#[test] fn a() { panic!() }");
+    let passing = "#[test] fn a() {}";
+    let failing = "#[test] fn a() { panic!() }";
     for (library, other, error) in [
         (failing, passing, "failed: a (Shared)"),
         (passing, failing, "failed: web (Shared)"),

@@ -59,7 +59,8 @@ fn the_index_follows_services_workloads_and_routes() {
 
 #[test]
 fn a_query_examines_no_service_that_is_scaled_to_zero() {
-    let (mut log, mut index) = (TestLog::new(), UnhealthyIndex::default());
+    let mut log = TestLog::new();
+    let mut index = UnhealthyIndex::default();
     let mut check = |yaml: String, expected: &[&str]| {
         log.put(&yaml).into_result().unwrap();
         index.update(log.state.mesh());
