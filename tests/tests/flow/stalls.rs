@@ -89,7 +89,9 @@ async fn check_small_chunks(entry: Entry) -> anyhow::Result<()> {
         let mut export = client
             .open_endless(Protocol::Chunked, Direction::Download)
             .await?;
-        export.download.sender.message_size = ROW_SIZE;
+        // Each row becomes a DATA frame. With a write for each, Linux would keep the window of the
+        // proxy's socket ajar, and take minutes to fill its buffer.
+        export.download.sender.set_chunk_size(ROW_SIZE)?;
         exports.add(export, Direction::Download);
     }
     exports.check_isolation(client, Protocol::Http1).await?;

@@ -2,7 +2,7 @@
 //! would hide the socket from tests that reset it.
 
 use anyhow::{Context, ensure};
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -22,6 +22,8 @@ pub(super) fn split(socket: TcpStream) -> (SocketReader, OwnedWriteHalf) {
 /// The sending side of one message.
 pub(super) struct SocketWriter {
     pub(super) socket: OwnedWriteHalf,
+    /// The most data in one chunk.
+    pub(super) chunk_size: usize,
     protocol: Protocol,
     unsent_head: Option<String>,
 }
@@ -43,6 +45,7 @@ impl SocketWriter {
         let unsent_head = Some(format!("{start}\r\n{framing}\r\n"));
         Self {
             socket,
+            chunk_size: usize::MAX,
             protocol,
             unsent_head,
         }
@@ -60,14 +63,20 @@ impl SocketWriter {
         if self.protocol != Protocol::Chunked {
             return Ok(self.socket.write_all(data).await?);
         }
-        let size = format!("{:x}\r\n", data.len());
-        let mut chunk = size.as_bytes().chain(data).chain(&b"\r\n"[..]);
-        Ok(self.socket.write_all_buf(&mut chunk).await?)
+        let mut chunks = Vec::new();
+        for chunk in data.chunks(self.chunk_size) {
+            chunks.extend_from_slice(format!("{:x}\r\n", chunk.len()).as_bytes());
+            chunks.extend_from_slice(chunk);
+            chunks.extend_from_slice(b"\r\n");
+        }
+        Ok(self.socket.write_all(&chunks).await?)
     }
 
     pub(super) async fn finish(&mut self) -> anyhow::Result<()> {
-        self.send(&[]).await?;
-        if self.protocol.is_duplex() {
+        self.send_head().await?;
+        if self.protocol == Protocol::Chunked {
+            self.socket.write_all(b"0\r\n\r\n").await?;
+        } else if self.protocol.is_duplex() {
             self.socket.shutdown().await?;
         }
         Ok(())

@@ -125,6 +125,15 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
+    /// Splits each message of [`Protocol::Chunked`](super::Protocol::Chunked) into chunks.
+    pub(crate) fn set_chunk_size(&mut self, size: usize) -> anyhow::Result<()> {
+        let Writer::Socket(writer) = &mut self.writer else {
+            bail!("HTTP/2 has no chunks");
+        };
+        writer.chunk_size = size;
+        Ok(())
+    }
+
     /// Sends the bytes up to `position`.
     pub(crate) async fn send_to(&mut self, position: usize) -> anyhow::Result<()> {
         while self.cursor.position < position {
