@@ -6,19 +6,20 @@
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use xds_api::mesh_version::MeshVersion;
 use xds_api::type_url::TypeUrl;
 
 use super::interest::SnapshotPosition;
-use super::invalidation::{ChangeSet, Invalidation, InvalidationKey, NamePattern, invalidate};
+use super::invalidation::{ChangeSet, Invalidation, InvalidationKey, invalidate};
+use super::name_table::NameTable;
 use super::names::ServicePortRef;
 use super::scope::{ClientContext, Dialect, Scope};
 use super::translate::native::unverified_host;
 use super::translate::{
-    TranslatedResource, locality_endpoints, relevant_location, routing_service, translate,
+    TranslatedResource, depends_on_location, depends_on_namespace, locality_endpoints,
+    relevant_location, routing_service, translate,
 };
 use super::wildcard::{LazyWildcardSet, WildcardSet};
 use controller_model::{Mesh, State};
@@ -134,15 +135,22 @@ fn version(mesh: &Mesh) -> MeshVersion {
     }
 }
 
-type ResourceMap = BTreeMap<Arc<str>, TranslatedResource>;
-/// Per-client variants of resources, by resource name.
-type Variants = BTreeMap<Arc<str>, ResourceMap>;
+/// A resource as clients get it unless they have a variant.
+#[derive(Debug)]
+struct SharedResource {
+    translated: TranslatedResource,
+    /// Whether any client may have one. A change that gives a client a variant evicts this entry.
+    has_variants: bool,
+}
+
+/// Per-client variants of resources.
+type Variants = NameTable<BTreeMap<Arc<str>, TranslatedResource>>;
 
 /// The cached resources of one scope.
 #[derive(Debug, Default)]
 struct ScopeCache {
     /// One table per resource type.
-    shared: [ResourceMap; TypeUrl::ALL.len()],
+    shared: [NameTable<SharedResource>; TypeUrl::ALL.len()],
     /// Resources that consumer routes affect, by type, name and client namespace.
     consumers: [Variants; TypeUrl::ALL.len()],
     /// Endpoints by name and client locality.
@@ -210,16 +218,27 @@ impl ResourceCache {
         kind: TypeUrl,
         name: &Arc<str>,
     ) -> Option<TranslatedResource> {
-        let cached = |tables: &ScopeCache| tables.shared[kind.index()].get(name).cloned();
+        let cached = |tables: &ScopeCache| {
+            let shared = tables.shared[kind.index()].get(name)?;
+            Some(shared.translated.clone())
+        };
         let cached = self.read().scopes.get(&scope).and_then(cached);
         if cached.is_some() {
             return cached;
         }
         let mesh = scope.mesh_at_level(&published.mesh);
         let built = translate(scope.dialect, &mesh, kind, name, None)?;
+        let has_variants = match kind {
+            TypeUrl::Endpoints => ServicePortRef::parse(name)
+                .is_some_and(|port| depends_on_location(scope.dialect, &mesh, &port)),
+            _ => depends_on_namespace(scope.mesh(&published.mesh), kind, name),
+        };
+        let shared = SharedResource {
+            translated: built.clone(),
+            has_variants,
+        };
         self.store(scope, published, (kind, name), |tables| {
-            let table = &mut tables.shared[kind.index()];
-            table.insert(built.resource.name().clone(), built.clone());
+            tables.shared[kind.index()].insert(built.resource.name().clone(), shared);
         });
         Some(built)
     }
@@ -234,6 +253,15 @@ impl ResourceCache {
         kind: TypeUrl,
         name: &Arc<str>,
     ) -> Option<TranslatedResource> {
+        // Few resources have variants, and selecting one takes several lookups in the mesh.
+        let cached = |tables: &ScopeCache| {
+            let shared = tables.shared[kind.index()].get(name)?;
+            (!shared.has_variants).then(|| shared.translated.clone())
+        };
+        let cached = self.read().scopes.get(&scope).and_then(cached);
+        if cached.is_some() {
+            return cached;
+        }
         let mesh = scope.mesh(&published.mesh);
         if routing_service(mesh, kind, name, Some(client.namespace)).is_some() {
             return self.get_for_consumer(client.namespace, scope, published, kind, name);
@@ -278,8 +306,10 @@ impl ResourceCache {
             |built: &TranslatedResource| built.resource.version() != shared.resource.version();
         let built = built.filter(differs).unwrap_or(shared);
         self.store(scope, published, (TypeUrl::Endpoints, name), |tables| {
-            let variants = tables.by_locality.entry(built.resource.name().clone());
-            variants.or_default().insert(locality.into(), built.clone());
+            let variants = tables
+                .by_locality
+                .get_or_default(built.resource.name().clone());
+            variants.insert(locality.into(), built.clone());
         });
         Some(built)
     }
@@ -304,8 +334,8 @@ impl ResourceCache {
         let built = translate(scope.dialect, &mesh, kind, name, Some(client))?;
         self.store(scope, published, (kind, name), |tables| {
             let consumers = &mut tables.consumers[kind.index()];
-            let by_client = consumers.entry(built.resource.name().clone());
-            by_client.or_default().insert(client.into(), built.clone());
+            let by_client = consumers.get_or_default(built.resource.name().clone());
+            by_client.insert(client.into(), built.clone());
         });
         Some(built)
     }
@@ -348,35 +378,12 @@ impl ResourceCache {
 
 fn evict(tables: &mut ScopeCache, dialect: Dialect, key: &InvalidationKey) {
     for (kind, names) in key.names(dialect) {
-        remove_matching(&mut tables.shared[kind.index()], &names);
-        remove_matching(&mut tables.consumers[kind.index()], &names);
+        tables.shared[kind.index()].remove_matching(&names);
+        tables.consumers[kind.index()].remove_matching(&names);
         if kind == TypeUrl::Endpoints {
-            remove_matching(&mut tables.by_locality, &names);
+            tables.by_locality.remove_matching(&names);
         }
     }
-}
-
-fn remove_matching<V>(table: &mut BTreeMap<Arc<str>, V>, names: &NamePattern) {
-    match names {
-        NamePattern::Exact(name) => {
-            table.remove(name.as_str());
-        }
-        NamePattern::Prefix(prefix) => {
-            let matching: Vec<Arc<str>> = with_prefix(table, prefix)
-                .map(|(name, _)| name.clone())
-                .collect();
-            matching.iter().for_each(|name| drop(table.remove(name)));
-        }
-    }
-}
-
-/// Iterates over the entries whose names start with `prefix`.
-pub(crate) fn with_prefix<'a, V>(
-    table: &'a BTreeMap<Arc<str>, V>,
-    prefix: &'a str,
-) -> impl Iterator<Item = (&'a Arc<str>, &'a V)> {
-    let range = table.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-    range.take_while(move |(name, _)| name.starts_with(prefix))
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! The reference-counted dependency graph of a stream's subscriptions.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use xds_api::type_url::TypeUrl;
 
-use super::cache::with_prefix;
 use super::invalidation::{AffectedNames, NamePattern};
 use super::translate::ResourceRef;
 
@@ -153,4 +153,13 @@ impl DependencyGraph {
         let of_kind = |kind: TypeUrl| self.names(kind).map(move |name| (kind, name.clone()));
         TypeUrl::ALL.into_iter().flat_map(of_kind)
     }
+}
+
+/// Iterates over the nodes whose names start with `prefix`.
+fn with_prefix<'a>(
+    nodes: &'a BTreeMap<Arc<str>, GraphNode>,
+    prefix: &'a str,
+) -> impl Iterator<Item = (&'a Arc<str>, &'a GraphNode)> {
+    let range = nodes.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+    range.take_while(move |(name, _)| name.starts_with(prefix))
 }

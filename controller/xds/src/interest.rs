@@ -4,13 +4,12 @@
 //! A stream *pauses* when it has nothing to send. Until a change affects it, it is up to date with
 //! every later snapshot, and skips those changes when it resumes.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::sync::Arc;
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use xds_api::type_url::TypeUrl;
 
-use super::cache::with_prefix;
 use super::invalidation::{Invalidation, InvalidationKey, NamePattern};
+use super::name_table::NameTable;
 use super::names::ListenerName;
 use super::scope::Dialect;
 use super::translate::ResourceRef;
@@ -139,7 +138,7 @@ impl ChangeReach {
 #[derive(Debug, Default)]
 pub(super) struct InterestIndex {
     latest: SnapshotPosition,
-    by_resource: [BTreeMap<Arc<str>, BTreeSet<StreamId>>; TypeUrl::ALL.len()],
+    by_resource: [NameTable<BTreeSet<StreamId>>; TypeUrl::ALL.len()],
     in_everything: BTreeSet<StreamId>,
     envoys: BTreeSet<StreamId>,
     scoped_envoys: BTreeSet<StreamId>,
@@ -160,8 +159,8 @@ impl InterestIndex {
             }
         }
         for (kind, name) in new.difference(old) {
-            let streams = self.by_resource[kind.index()].entry(name.clone());
-            streams.or_default().insert(stream);
+            let streams = self.by_resource[kind.index()].get_or_default(name.clone());
+            streams.insert(stream);
         }
         if let Some(group) = self.group(old) {
             group.remove(&stream);
@@ -243,13 +242,7 @@ impl InterestIndex {
             found.extend(&self.scoped_envoys);
         }
         for (kind, pattern) in keys.iter().flat_map(patterns) {
-            let table = &self.by_resource[kind.index()];
-            match &pattern {
-                NamePattern::Exact(name) => found.extend(table.get(&**name).into_iter().flatten()),
-                NamePattern::Prefix(prefix) => {
-                    found.extend(with_prefix(table, prefix).flat_map(|(_, streams)| streams));
-                }
-            }
+            found.extend(self.by_resource[kind.index()].matching(&pattern).flatten());
         }
         found
     }

@@ -8,6 +8,7 @@ mod cache;
 mod invalidation;
 mod hashes;
 mod names;
+mod name_table;
 mod dependencies;
 mod wildcard;
 mod interest;

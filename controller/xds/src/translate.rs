@@ -36,7 +36,9 @@ pub use route::connection_auth::{
 };
 pub(super) use route::filter::envoy_filters_in_use;
 pub use route::server_side::ranked_matches;
-pub(crate) use upstream::locality::{is_node_local, relevant_location, workload_location};
+pub(crate) use upstream::locality::{
+    depends_on_location, is_node_local, relevant_location, workload_location,
+};
 pub(super) use upstream::pods::PodTarget;
 pub use upstream::policy::{CONNECT_TIMEOUT, default_algorithm};
 pub use upstream::readiness::retain_eligible;
@@ -75,17 +77,8 @@ pub(crate) fn routing_service(
     name: &str,
     client: Option<&str>,
 ) -> Option<Name> {
-    let service = match kind {
-        TypeUrl::Route => ServicePortRef::parse(name)?.service,
-        TypeUrl::Listener => match ListenerName::parse(name)? {
-            ListenerName::Port(port) => port.service,
-            ListenerName::Address(addr) => mesh.service_at(addr)?.0.clone(),
-            _ => return None,
-        },
-        TypeUrl::Extension => SplitName::parse(name)?.port.service,
-        TypeUrl::Cluster | TypeUrl::Endpoints | TypeUrl::Secret => return None,
-    };
-    // Check this first: every stream calls this function, and scanning all route rules is slow.
+    let service = service_of(mesh, kind, name)?;
+    // Check this first: scanning all route rules is slow.
     let has_own_routes = |client: &str| {
         mesh.has_consumer_routes(client, &service)
             || (client == service.namespace && mesh.has_namespaced_backends(&service))
@@ -97,6 +90,30 @@ pub(crate) fn routing_service(
         || mesh.has_l4_routes(&service)
         || !envoy_filters_in_use(mesh, &service).is_empty();
     depends_on_routes.then_some(service)
+}
+
+/// Returns whether [`routing_service`] may find a service for any client.
+pub(crate) fn depends_on_namespace(mesh: &Mesh, kind: TypeUrl, name: &str) -> bool {
+    service_of(mesh, kind, name).is_some_and(|service| {
+        let mut routes = mesh.attached_routes(&service);
+        routes.any(|route| route.name.namespace != service.namespace)
+            || mesh.has_namespaced_backends(&service)
+    })
+}
+
+/// Returns the service of a resource, if routes can affect its type.
+fn service_of(mesh: &Mesh, kind: TypeUrl, name: &str) -> Option<Name> {
+    let service = match kind {
+        TypeUrl::Route => ServicePortRef::parse(name)?.service,
+        TypeUrl::Listener => match ListenerName::parse(name)? {
+            ListenerName::Port(port) => port.service,
+            ListenerName::Address(addr) => mesh.service_at(addr)?.0.clone(),
+            _ => return None,
+        },
+        TypeUrl::Extension => SplitName::parse(name)?.port.service,
+        TypeUrl::Cluster | TypeUrl::Endpoints | TypeUrl::Secret => return None,
+    };
+    Some(service)
 }
 
 /// Translates a port's endpoints, prioritized for clients in the given locality.

@@ -1,6 +1,7 @@
 //! Tests that cached resources always equal freshly built ones.
 #![allow(clippy::unwrap_used)]
 
+mod variants;
 mod wakeups;
 
 use std::net::SocketAddr;
@@ -52,9 +53,7 @@ fn all_versions(
                     in_rollout: ahead,
                     older_level: older,
                 };
-                let resource = cache.get(scope, published, kind, &name);
-                let version = resource.map(|item| item.resource.version().to_string());
-                found.push((kind, name.clone(), version));
+                // First, so that a fresh cache selects the variant from the mesh.
                 let client = ClientContext {
                     namespace: "desk",
                     locality: "eu/a@one",
@@ -62,6 +61,9 @@ fn all_versions(
                 let variant = cache.get_for(client, scope, published, kind, &name);
                 let version = variant.map(|item| item.resource.version().to_string());
                 found.push((kind, format!("{name} for desk in eu/a").into(), version));
+                let resource = cache.get(scope, published, kind, &name);
+                let version = resource.map(|item| item.resource.version().to_string());
+                found.push((kind, name.clone(), version));
             }
         }
     }
@@ -863,7 +865,7 @@ fn missing_resources_are_not_cached() {
     let inner = cache.read();
     let empty = |tables: &ScopeCache| {
         let mut variants = tables.consumers.iter().chain([&tables.by_locality]);
-        tables.shared.iter().all(BTreeMap::is_empty) && variants.all(BTreeMap::is_empty)
+        tables.shared.iter().all(NameTable::is_empty) && variants.all(NameTable::is_empty)
     };
     assert!(inner.scopes.values().all(empty));
 }

@@ -1,5 +1,7 @@
 //! Tests of which streams a change wakes, and how far the others count as up to date.
 
+use std::sync::Arc;
+
 use super::*;
 
 fn name(name: &str) -> Name {
@@ -87,5 +89,5 @@ fn dropped_subscriptions_leave_the_index() {
     assert!(index.publish(position(1), &endpoints_of("web")).is_empty());
     assert_eq!(index.publish(position(2), &endpoints_of("api")), [7]);
     index.update(7, &after, &Interest::none());
-    assert!(index.by_resource.iter().all(BTreeMap::is_empty));
+    assert!(index.by_resource.iter().all(NameTable::is_empty));
 }

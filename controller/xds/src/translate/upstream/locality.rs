@@ -60,16 +60,24 @@ fn traffic_distribution(mesh: &Mesh, service: &Name) -> Option<TrafficDistributi
     mesh.service(service)?.traffic_distribution
 }
 
-/// Returns the part of a client's location that affects a service's endpoints. Without a traffic
+/// Returns whether any client's location may affect a service's endpoints. Without a traffic
 /// distribution, the native proxy gets no priorities: on a host, it prefers its region itself.
+pub(crate) fn depends_on_location(dialect: Dialect, mesh: &Mesh, port: &ServicePortRef) -> bool {
+    // A pod that is dialled by address is the only endpoint.
+    mesh.service(&port.service).is_some()
+        && (dialect != Dialect::Native
+            || is_node_local(mesh, port)
+            || traffic_distribution(mesh, &port.service).is_some())
+}
+
+/// Returns the part of a client's location that affects a service's endpoints.
 pub(crate) fn relevant_location<'a>(
     dialect: Dialect,
     mesh: &Mesh,
     port: &ServicePortRef,
     client: &'a str,
 ) -> &'a str {
-    // A pod that is dialled by address is the only endpoint.
-    if mesh.service(&port.service).is_none() {
+    if !depends_on_location(dialect, mesh, port) {
         return "";
     }
     let (prefix, location) = same_host::split(client);
@@ -79,7 +87,6 @@ pub(crate) fn relevant_location<'a>(
         _ if is_node_local(mesh, port) => location,
         Some(TrafficDistribution::PreferSameNode) => location,
         Some(TrafficDistribution::PreferSameZone | TrafficDistribution::PreferClose) => zone,
-        None if dialect == Dialect::Native => "",
         None if mesh.level() < BALANCING_LEVEL => zone,
         None if is_pod => "",
         None => region(location),
