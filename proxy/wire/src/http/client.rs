@@ -353,6 +353,56 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::sync::watch;
 
+    /// More than the buffers of a connection hold.
+    const UPLOAD_SIZE: usize = 16 * 1024 * 1024;
+
+    fn client_of(server: std::net::SocketAddr) -> Arc<HttpClient> {
+        Arc::new(HttpClient::new(
+            Dialer::new(vec![server]),
+            TEST_TIMEOUT,
+            HttpLimits::default(),
+            supervise::tasks().0,
+        ))
+    }
+
+    fn upload() -> BoxedRequest {
+        let request = Request::post("/").header(CONTENT_LENGTH, UPLOAD_SIZE);
+        let body = Body::full(Bytes::from(vec![0; UPLOAD_SIZE]));
+        Box::new(request.body(body).unwrap())
+    }
+
+    async fn skip_head(stream: &mut TcpStream) {
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(stream.read_u8().await.unwrap());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_reused_once_the_upload_after_an_early_response_has_ended() {
+        let listener = listener();
+        let client = client_of(listener.local_addr().unwrap());
+        let (response, mut server) = tokio::join!(client.exchange(upload(), || Ok(())), async {
+            let (mut server, _) = listener.accept().await.unwrap();
+            skip_head(&mut server).await;
+            let response = b"HTTP/1.1 202 Accepted\r\ncontent-length: 0\r\n\r\n";
+            server.write_all(response).await.unwrap();
+            server
+        });
+        assert_eq!(response.unwrap().status(), 202);
+        assert!(client.pool.is_empty());
+
+        server.read_exact(&mut vec![0; UPLOAD_SIZE]).await.unwrap();
+        eventually("an idle connection", || !client.pool.is_empty()).await;
+        let next = client.exchange(Box::new(Request::new(Body::empty())), || Ok(()));
+        let (response, ()) = tokio::join!(next, async {
+            skip_head(&mut server).await;
+            let response = b"HTTP/1.1 204 No Content\r\n\r\n";
+            server.write_all(response).await.unwrap();
+        });
+        assert_eq!(response.unwrap().status(), 204);
+    }
+
     #[tokio::test]
     async fn an_early_response_is_read_completely_after_the_server_stops_reading() {
         let server = raw(|mut stream| async move {
@@ -363,16 +413,8 @@ mod tests {
                 .await
                 .unwrap();
         });
-        let (dialer, tasks) = (Dialer::new(vec![server]), supervise::tasks().0);
-        let client = Arc::new(HttpClient::new(
-            dialer,
-            TEST_TIMEOUT,
-            HttpLimits::default(),
-            tasks,
-        ));
-        let upload = Body::full(Bytes::from(vec![0; 16 * 1024 * 1024]));
-        let request = Request::post("/").body(upload).unwrap();
-        let response = client.exchange(Box::new(request), || Ok(())).await.unwrap();
+        let client = client_of(server);
+        let response = client.exchange(upload(), || Ok(())).await.unwrap();
         assert_eq!(response.status(), 413);
         let body = response.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(body.len(), 32 * 1024);

@@ -135,8 +135,9 @@ async fn continue_upload(connection: Connection, sending: Outgoing) {
         biased;
         // The server may be unable to read until its response is read.
         _ = connection.reader_stopped() => {}
-        sent = sending => if sent.is_err() {
-            outgoing::shut_down(&connection).await;
+        sent = sending => match sent {
+            Ok(()) => connection.release(),
+            Err(_) => outgoing::shut_down(&connection).await,
         },
     }
 }

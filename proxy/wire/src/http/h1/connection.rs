@@ -1,6 +1,7 @@
 //! The state of one HTTP/1 connection, which the bodies that are read from it share.
 
 use crate::h1_syntax::{BodyDecoder, Decoded, Framing, SectionReader, SyntaxError};
+use crate::http::client::CheckIn;
 use crate::http::client::listen_queue::RequestTimes;
 use crate::tcp::Stream;
 use bytes::{Buf, Bytes};
@@ -62,6 +63,8 @@ pub(super) struct ConnectionState {
     pub(super) written: u64,
     /// Used only on a connection to a server.
     times: RequestTimes,
+    /// Gets a connection to a server once the request and its response are both complete.
+    pub(super) check_in: Option<CheckIn>,
 }
 
 impl Connection {
@@ -78,11 +81,23 @@ impl Connection {
             is_blocked: false,
             written: 0,
             times: RequestTimes::new(Instant::now()),
+            check_in: None,
         })))
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, ConnectionState> {
         self.0.lock()
+    }
+
+    /// Gives up this handle at the end of a message. After an early response, either message may
+    /// be the last to end, and to check the connection in.
+    pub(super) fn release(self) {
+        let mut state = self.lock();
+        let is_idle = state.is_sent && state.progress == BodyProgress::Complete;
+        if is_idle && let Some(check_in) = state.check_in.take() {
+            drop(state);
+            check_in.release(self);
+        }
     }
 
     /// Completes if the current body is abandoned or fails, and never if it is read to its end.

@@ -15,7 +15,6 @@ pub(in crate::http) struct Incoming {
     /// `None` after the end, when the connection may carry another message.
     connection: Option<Connection>,
     remaining: Option<u64>,
-    check_in: Option<CheckIn>,
 }
 
 impl Incoming {
@@ -27,12 +26,12 @@ impl Incoming {
     ) -> Body {
         let mut state = connection.lock();
         state.begin_body(framing);
+        state.check_in = check_in;
         let (remaining, buffered) = (state.decoder.remaining(), state.stream.buffered().len());
         drop(state);
         let mut incoming = Self {
             connection: Some(connection),
             remaining,
-            check_in,
         };
         if remaining.is_none_or(|length| length > buffered as u64) {
             return Body::http1(incoming);
@@ -54,14 +53,12 @@ impl Incoming {
         let mut state = connection.lock();
         let part = ready!(state.poll_body(context));
         self.remaining = state.decoder.remaining();
-        let (progress, is_sent) = (state.progress(), state.is_sent);
+        let progress = state.progress();
         drop(state);
-        if progress == BodyProgress::Complete {
-            let released = self.check_in.take().zip(self.connection.take());
-            // After an early response, the connection may still be busy with the request.
-            if let Some((check_in, connection)) = released.filter(|_| is_sent) {
-                check_in.release(connection);
-            }
+        if progress == BodyProgress::Complete
+            && let Some(connection) = self.connection.take()
+        {
+            connection.release();
         }
         Poll::Ready(part.transpose().map(|part| part.map(frame)))
     }
