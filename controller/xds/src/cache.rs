@@ -139,7 +139,8 @@ fn version(mesh: &Mesh) -> MeshVersion {
 #[derive(Debug)]
 struct SharedResource {
     translated: TranslatedResource,
-    /// Whether any client may have one. A change that gives a client a variant evicts this entry.
+    /// Whether any client may get other content. A change that makes a client's resource differ
+    /// evicts this entry.
     has_variants: bool,
 }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use super::invalidation::NamePattern;
 
-/// Each stream looks up each of its names when it opens. Among all names of a large mesh, a tree
-/// alone would take a dozen cache misses for that, so it serves only prefixes.
+/// A hash map whose names are also kept sorted, for searches by prefix. A new stream looks up
+/// hundreds of names, and in a tree of a large mesh each lookup would take a dozen cache misses.
 #[derive(Debug)]
 pub(super) struct NameTable<V> {
     values: HashMap<Arc<str>, V>,
