@@ -70,7 +70,7 @@ enum DialMode {
     Custom(Arc<dyn Dial<Stream>>),
 }
 
-/// Where an HTTP/1 connection returns to after its response.
+/// Where an HTTP/1 connection returns to once its request and its response have ended.
 #[derive(Debug)]
 pub(super) struct CheckIn {
     pool: Arc<Http1Pool>,
@@ -80,6 +80,11 @@ pub(super) struct CheckIn {
 }
 
 impl CheckIn {
+    /// Returns whether the connection stays with one client.
+    pub(super) fn is_pinned(&self) -> bool {
+        self.auth.is_some()
+    }
+
     pub(super) fn release(self, connection: Connection) {
         match self.auth {
             Some(auth) => auth.put(self.pool, (connection, self.lifetime)),
@@ -378,21 +383,34 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn a_connection_is_reused_once_the_upload_after_an_early_response_has_ended() {
+    /// Responds to the head of an upload, and then reads its body.
+    async fn respond_early(status: u16) -> (Arc<HttpClient>, TcpStream) {
         let listener = listener();
         let client = client_of(listener.local_addr().unwrap());
         let (response, mut server) = tokio::join!(client.exchange(upload(), || Ok(())), async {
             let (mut server, _) = listener.accept().await.unwrap();
             skip_head(&mut server).await;
-            let response = b"HTTP/1.1 202 Accepted\r\ncontent-length: 0\r\n\r\n";
-            server.write_all(response).await.unwrap();
+            let response = format!("HTTP/1.1 {status} Early\r\ncontent-length: 0\r\n\r\n");
+            server.write_all(response.as_bytes()).await.unwrap();
             server
         });
-        assert_eq!(response.unwrap().status(), 202);
+        assert_eq!(response.unwrap().status(), status);
         assert!(client.pool.is_empty());
-
         server.read_exact(&mut vec![0; UPLOAD_SIZE]).await.unwrap();
+        (client, server)
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_closed_after_an_upload_that_was_rejected_early() {
+        let (client, mut server) = respond_early(413).await;
+        // An idle connection would be closed too, but only later.
+        assert!(client.pool.is_empty());
+        assert_eq!(server.read(&mut [0]).await.unwrap(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_reused_once_the_upload_after_an_early_response_has_ended() {
+        let (client, mut server) = respond_early(202).await;
         eventually("an idle connection", || !client.pool.is_empty()).await;
         let next = client.exchange(Box::new(Request::new(Body::empty())), || Ok(()));
         let (response, ()) = tokio::join!(next, async {

@@ -119,7 +119,12 @@ pub(in crate::http) async fn send(
         }
         _ if parts.status == StatusCode::SWITCHING_PROTOCOLS => return Err(Failure::BadResponse),
         _ => {
-            let check_in = (keep_alive && head.keep_alive).then_some(check_in);
+            // A server that rejects an upload may never read its rest (RFC 9112 §9.5). An
+            // authentication of the connection, however, continues after its 401.
+            let is_rejected = upload.is_some() && parts.status.as_u16() >= 400;
+            let is_reusable =
+                keep_alive && head.keep_alive && (!is_rejected || check_in.is_pinned());
+            let check_in = is_reusable.then_some(check_in);
             Incoming::body(connection, framing, check_in)
         }
     };

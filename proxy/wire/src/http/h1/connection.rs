@@ -63,7 +63,7 @@ pub(super) struct ConnectionState {
     pub(super) written: u64,
     /// Used only on a connection to a server.
     times: RequestTimes,
-    /// Gets a connection to a server once the request and its response are both complete.
+    /// Where a connection to a server returns to, if it can be reused.
     pub(super) check_in: Option<CheckIn>,
 }
 
@@ -89,8 +89,8 @@ impl Connection {
         self.0.lock()
     }
 
-    /// Gives up this handle at the end of a message. After an early response, either message may
-    /// be the last to end, and to check the connection in.
+    /// Gives up this handle at the end of a message, and checks the connection in if the other
+    /// message has ended too. After an early response, the request is the last to end.
     pub(super) fn release(self) {
         let mut state = self.lock();
         let is_idle = state.is_sent && state.progress == BodyProgress::Complete;
