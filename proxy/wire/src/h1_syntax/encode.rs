@@ -10,8 +10,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version}
 use http::{request, response};
 use std::collections::{HashMap, VecDeque};
 
-/// Most heads fit into this many bytes.
-const HEAD_CAPACITY: usize = 1024;
+/// Most heads fit into this many bytes, even with a browser's cookies.
+const HEAD_CAPACITY: usize = 2048;
 const CHUNKED: HeaderValue = HeaderValue::from_static("chunked");
 
 /// Encodes a request head. `length` is the size of the body, if it is known.
@@ -148,32 +148,47 @@ fn put_status_line(out: &mut Vec<u8>, status: StatusCode, original: Option<Heade
 
 /// Writes the fields that `names` lists, in that order and spelling. The other fields follow in
 /// lower case, and then the empty line.
-pub(super) fn put_fields(out: &mut Vec<u8>, mut fields: HeaderMap, names: Option<HeaderValue>) {
-    let mut put = |name: &[u8], value: &HeaderValue| {
-        for part in [name, b": ", value.as_bytes(), b"\r\n"] {
-            out.put_slice(part);
-        }
-    };
+pub(super) fn put_fields(out: &mut Vec<u8>, fields: HeaderMap, names: Option<HeaderValue>) {
     let names = names.as_ref().map_or(&[][..], HeaderValue::as_bytes);
-    let spellings = names.split(|byte| *byte == NAME_SEPARATOR);
-    let mut spellings = spellings.filter(|spelling| !spelling.is_empty());
+    let start = out.len();
     // Usually the fields are still in their original order, and need no lookups.
-    if begins_with(&fields, spellings.clone()) {
-        for (name, value) in &fields {
-            put(spellings.next().unwrap_or(name.as_ref()), value);
-        }
-        return out.put_slice(b"\r\n");
+    if !put_in_order(out, &fields, names) {
+        out.truncate(start);
+        put_reordered(out, fields, names);
     }
+    out.put_slice(b"\r\n");
+}
+
+/// Writes the fields in the map's order. Returns false, after writing some, if `names` has another.
+fn put_in_order(out: &mut Vec<u8>, fields: &HeaderMap, mut names: &[u8]) -> bool {
+    for (name, value) in fields {
+        let name = name.as_str().as_bytes();
+        match names.split_at_checked(name.len()) {
+            Some((spelling, [NAME_SEPARATOR, rest @ ..]))
+                if spelling.eq_ignore_ascii_case(name) =>
+            {
+                put_field(out, spelling, value);
+                names = rest;
+            }
+            _ if names.is_empty() => put_field(out, name, value),
+            _ => return false,
+        }
+    }
+    true
+}
+
+/// Writes the fields in the order of `names`, by looking each one up.
+fn put_reordered(out: &mut Vec<u8>, mut fields: HeaderMap, names: &[u8]) {
     // The further values of names whose first value has been written.
     let mut repeated = HashMap::<HeaderName, VecDeque<HeaderValue>>::new();
-    for spelling in spellings {
+    for spelling in names.split(|byte| *byte == NAME_SEPARATOR) {
         let Ok(name) = HeaderName::from_bytes(spelling) else {
             continue;
         };
         if let Some(value) = repeated.get_mut(&name).and_then(VecDeque::pop_front) {
-            put(spelling, &value);
+            put_field(out, spelling, &value);
         } else if let Ok(Entry::Occupied(entry)) = fields.try_entry(&name) {
-            put(spelling, entry.get());
+            put_field(out, spelling, entry.get());
             let further: VecDeque<_> = entry.iter().skip(1).cloned().collect();
             entry.remove();
             if !further.is_empty() {
@@ -183,21 +198,16 @@ pub(super) fn put_fields(out: &mut Vec<u8>, mut fields: HeaderMap, names: Option
     }
     for (name, values) in &repeated {
         for value in values {
-            put(name.as_ref(), value);
+            put_field(out, name.as_ref(), value);
         }
     }
     for (name, value) in &fields {
-        put(name.as_ref(), value);
+        put_field(out, name.as_ref(), value);
     }
-    out.put_slice(b"\r\n");
 }
 
-/// Returns whether the first fields have these names, in this order.
-fn begins_with<'a>(fields: &HeaderMap, mut spellings: impl Iterator<Item = &'a [u8]>) -> bool {
-    let mut names = fields.iter().map(|(name, _)| name.as_str().as_bytes());
-    spellings.all(|spelling| {
-        names
-            .next()
-            .is_some_and(|name| name.eq_ignore_ascii_case(spelling))
-    })
+fn put_field(out: &mut Vec<u8>, name: &[u8], value: &HeaderValue) {
+    for part in [name, b": ", value.as_bytes(), b"\r\n"] {
+        out.extend_from_slice(part);
+    }
 }

@@ -6,10 +6,12 @@ use bytes::{BufMut, Bytes};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use proxy_core::config::HttpLimits;
 
-/// Most messages have fewer fields, including those that the proxy adds.
-const FIELDS_CAPACITY: usize = 12;
-/// The names of that many fields fit into this many bytes.
-const NAMES_CAPACITY: usize = 192;
+/// The number of fields that the proxy usually adds to a message.
+const ADDED_FIELDS: usize = 2;
+/// The most fields for which memory is reserved before they have passed the limits.
+const MAX_RESERVED_FIELDS: usize = 48;
+/// The bytes reserved for each name, which is more than their usual mean.
+const NAME_BYTES: usize = 16;
 
 /// What to do with a malformed field line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,8 +31,10 @@ pub(super) fn parse<'a>(
     malformed: Malformed,
     limits: &HttpLimits,
 ) -> Result<(HeaderMap, HeaderValue), SyntaxError> {
-    let mut fields = HeaderMap::with_capacity(FIELDS_CAPACITY);
-    let mut names = Vec::with_capacity(NAMES_CAPACITY);
+    let line_count = memchr::memchr_iter(b'\n', section).count();
+    let capacity = MAX_RESERVED_FIELDS.min(line_count + ADDED_FIELDS);
+    let mut fields = HeaderMap::with_capacity(capacity);
+    let mut names = Vec::with_capacity(capacity * NAME_BYTES);
     let mut lines = lines.peekable();
     let repair = malformed == Malformed::Repair;
     while let Some(line) = lines.next() {

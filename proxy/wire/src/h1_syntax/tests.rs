@@ -214,6 +214,27 @@ fn a_body_must_match_its_length() {
 
 proptest! {
     #[test]
+    fn fields_keep_their_order_and_spelling_when_others_are_removed_and_added(
+        names in prop::collection::vec("[abAB]{1,2}", 0..8),
+        removed in "[ab]{1,2}",
+    ) {
+        let mut received = "GET / HTTP/1.1\r\n".to_owned();
+        let mut expected = received.clone();
+        for (number, name) in names.iter().enumerate() {
+            let line = format!("{name}: {number}\r\n");
+            received += &line;
+            if !name.eq_ignore_ascii_case(&removed) {
+                expected += &line;
+            }
+        }
+        let mut parts = request((received + "\r\n").as_bytes()).unwrap().parts;
+        parts.headers.remove(removed);
+        parts.headers.insert("c", HeaderValue::from(9));
+        let encoded = encode_request(parts, Some(0)).unwrap().parts;
+        prop_assert_eq!(encoded, expected + "c: 9\r\n\r\n");
+    }
+
+    #[test]
     fn a_section_ends_at_its_first_empty_line(text in "[a\r\n]{0,24}", size in 1..8_usize) {
         let expected = (1..=text.len()).map(|end| &text[..end]).find(|start| {
             let start = format!("\n{start}");
