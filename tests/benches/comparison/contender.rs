@@ -16,8 +16,9 @@ use super::table::{LOAD_DURATION, Sample, WARM_UP, quantile};
 
 /// Long enough for 100 Envoys to start on two busy cores.
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
-/// At 1,000 requests a second, ten requests exceed the p99.
-const LATENCY_DURATION: Duration = Duration::from_secs(1);
+/// At 1,000 requests a second, ten requests exceed the p99. At a low rate, a turn also includes
+/// the work of a proxy's timers.
+const OPEN_LOOP_DURATION: Duration = Duration::from_secs(1);
 
 /// A gateway, or a client's sidecar with those of all servers.
 pub(crate) struct Contender {
@@ -62,11 +63,15 @@ impl Contender {
         Ok(generator)
     }
 
-    /// Measures the CPU time for each request in a closed loop.
+    /// Measures the CPU time for each request.
     pub(super) async fn measure_cpu(&self, load: &Load) -> anyhow::Result<Sample> {
         let mut generator = self.warm_up(load).await?;
+        let duration = match load.rate {
+            Some(_) => OPEN_LOOP_DURATION,
+            None => LOAD_DURATION,
+        };
         let (before, started) = (self.cpu()?, Instant::now());
-        let requests = generator.send(LOAD_DURATION, None).await?.len() as f64;
+        let requests = generator.send(duration, load.rate).await?.len() as f64;
         Ok(Sample {
             rate: requests / started.elapsed().as_secs_f64(),
             micros: self.cpu()?.saturating_sub(before).as_secs_f64() * 1e6 / requests,
@@ -77,7 +82,7 @@ impl Contender {
     pub(super) async fn measure_p99(&self, load: &Load, rate: f64) -> anyhow::Result<Sample> {
         let mut generator = self.warm_up(load).await?;
         let started = Instant::now();
-        let latencies = generator.send(LATENCY_DURATION, Some(rate)).await?;
+        let latencies = generator.send(OPEN_LOOP_DURATION, Some(rate)).await?;
         Ok(Sample {
             rate: latencies.len() as f64 / started.elapsed().as_secs_f64(),
             micros: quantile(latencies.iter().map(|it| it.as_secs_f64() * 1e6), 0.99),

@@ -24,6 +24,8 @@ pub(super) struct Load {
     pub(super) version: HttpVersion,
     /// Whether each request opens a new connection.
     pub(super) reconnects: bool,
+    /// The requests a second while CPU time is measured. `None` for a closed loop.
+    pub(super) rate: Option<f64>,
     scripts: Vec<Arc<[Exchange]>>,
 }
 
@@ -49,6 +51,7 @@ impl Load {
         Ok(Load {
             version,
             reconnects: false,
+            rate: None,
             scripts,
         })
     }

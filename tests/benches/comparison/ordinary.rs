@@ -14,19 +14,24 @@ use super::contender::Contender;
 use super::generator::Load;
 use super::origin::Origin;
 use super::policy::RoutePolicy;
-use super::requests::Traffic::{self, Api, Browser, MixedBodies};
+use super::requests::Traffic::{self, Api, Browser, Downloads, MixedBodies};
 use super::settings::is_case_selected;
 use super::table::{CPU_TITLE, Row, Table, median};
 
 const GROUP: &str = "ordinary";
 /// The cases that have one endpoint and no policy.
-const PLAIN: [CpuCase; 5] = [
+const PLAIN: [CpuCase; 7] = [
     ("browser-h1", Browser, Http1),
     ("browser-h2", Browser, Http2),
     ("mixed-h1", MixedBodies, Http1),
     ("mixed-h2", MixedBodies, Http2),
+    ("downloads", Downloads, Http1),
+    (LOW_RATE, Browser, Http1),
     (HANDSHAKES, Api, Http1),
 ];
+/// Most sidecars run at such a rate, at which each request wakes them, and shares no system call.
+const LOW_RATE: &str = "low-rate";
+const LOW_REQUESTS_PER_SECOND: f64 = 200.0;
 /// A full TLS handshake for each request. Only a gateway's clients use TLS.
 const HANDSHAKES: &str = "handshakes";
 const BALANCED: CpuCase = ("endpoints-50", Api, Http1);
@@ -108,6 +113,7 @@ async fn compare_cpu(
     for &(name, traffic, version) in cases {
         let mut load = Load::new(traffic, version, policy).await?;
         load.reconnects = name == HANDSHAKES;
+        load.rate = (name == LOW_RATE).then_some(LOW_REQUESTS_PER_SECOND);
         for contender in contenders {
             contender.await_endpoints(&load, origins).await?;
             if let Some(policy) = policy {

@@ -1,8 +1,8 @@
 //! The application behind the proxies. A query that ends in `size=N` gets a body of N bytes.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
@@ -18,7 +18,10 @@ pub(super) const UNAVAILABLE_PATH: &str = "/api/unavailable";
 /// The prefix of the paths whose responses have a web site's headers.
 pub(super) const SITE_PREFIX: &str = "/shop/";
 
-static FILLER: [u8; 256 * 1024] = [b'x'; 256 * 1024];
+/// The size of the largest body.
+pub(super) const MAX_BODY: usize = 4 << 20;
+
+static FILLER: LazyLock<Vec<u8>> = LazyLock::new(|| vec![b'x'; MAX_BODY]);
 const SITE_HEADERS: [(&str, &str); 7] = [
     ("cache-control", "private, max-age=0, must-revalidate"),
     ("vary", "Accept-Encoding, Cookie"),

@@ -52,6 +52,8 @@ pub(super) enum Traffic {
     Api,
     /// An API client's headers and bodies from 256 bytes to 256 KiB.
     MixedBodies,
+    /// An API client's headers, and responses of 4 MiB.
+    Downloads,
 }
 
 /// A request and the expected size of its response's body.
@@ -109,6 +111,7 @@ impl Traffic {
             Traffic::Browser => (0, 2 * KIB),
             Traffic::Api if index.is_multiple_of(4) => (KIB, KIB),
             Traffic::Api => (0, KIB),
+            Traffic::Downloads => (0, origin::MAX_BODY),
             // The stride spreads the large bodies over the cycle.
             Traffic::MixedBodies => match index * 7 % 20 {
                 0..7 => (0, 256),

@@ -1,5 +1,5 @@
-//! The instructions and system calls of a sidecar pair for each request, by callgrind and strace.
-//! Unlike CPU time, they show a change of a few percent on a busy machine.
+//! The instructions, allocations and system calls of a sidecar pair for each request, by callgrind
+//! and strace. Unlike CPU time, they show a change of a few percent on a busy machine.
 //!
 //! The run fails if a count exceeds the one in `counts.json` by more than [`TOLERANCE`]. With
 //! `UPDATE_COUNTS=1`, it records the new counts instead.
@@ -35,13 +35,50 @@ const RECORD: &str = "tests/benches/proxies/counts.json";
 const ROUNDS: usize = 3;
 const LOAD_DURATION: Duration = Duration::from_secs(1);
 const TOOL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The functions of jemalloc that return new memory.
+const ALLOCATORS: [&str; 5] = [
+    "_rjem_malloc",
+    "_rjem_mallocx",
+    "_rjem_calloc",
+    "_rjem_realloc",
+    "_rjem_rallocx",
+];
 
 /// The cost of one request in both sidecars.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct RequestCounts {
     instructions: f64,
+    allocations: f64,
     system_calls: f64,
+}
+
+/// The part of [`RequestCounts`] that callgrind measures.
+#[derive(Debug, Default)]
+struct Profile {
+    instructions: f64,
+    allocations: f64,
+}
+
+impl Profile {
+    /// Adds the totals of a dump, in which a `cfn=` line names the callee of the next `calls=`.
+    fn add(&mut self, dump: &str) -> anyhow::Result<()> {
+        let mut callee = "";
+        for line in dump.lines() {
+            if let Some(total) = line.strip_prefix("totals: ") {
+                self.instructions += total.parse::<f64>()?;
+            } else if let Some(name) = line.strip_prefix("cfn=") {
+                callee = name;
+            } else if let Some((calls, _)) = line
+                .strip_prefix("calls=")
+                .and_then(|it| it.split_once(' '))
+                && ALLOCATORS.contains(&callee)
+            {
+                self.allocations += calls.parse::<f64>()?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// The counts of each load, by architecture.
@@ -55,18 +92,21 @@ pub(crate) fn run(directory: &Path) -> anyhow::Result<()> {
     let (path, architecture) = (repository(RECORD), std::env::consts::ARCH);
     let mut record: Record = serde_json::from_slice(&std::fs::read(&path)?)?;
     let recorded = record.remove(architecture).unwrap_or_default();
-    println!("\nInstructions and system calls for each request, and their ratios to {RECORD}");
+    println!(
+        "\nInstructions, allocations and system calls for each request, and ratios to {RECORD}"
+    );
     let mut grown = Vec::new();
     for (name, now) in &measured {
-        let ratios = recorded.get(name).map_or([f64::INFINITY; 2], |before| {
+        let ratios = recorded.get(name).map_or([f64::INFINITY; 3], |before| {
             [
                 now.instructions / before.instructions,
+                now.allocations / before.allocations,
                 now.system_calls / before.system_calls,
             ]
         });
         println!(
-            "{name:14}{:>9.0} ({:.3}){:>8.2} ({:.3})",
-            now.instructions, ratios[0], now.system_calls, ratios[1]
+            "{name:14}{:>9.0} ({:.3}){:>8.2} ({:.3}){:>8.2} ({:.3})",
+            now.instructions, ratios[0], now.allocations, ratios[1], now.system_calls, ratios[2]
         );
         if ratios.iter().any(|ratio| *ratio > TOLERANCE) {
             grown.push(name.clone());
@@ -92,7 +132,8 @@ async fn measure(directory: &Path) -> anyhow::Result<BTreeMap<String, RequestCou
     let (_server, backend) = crate::start_backend().await?;
     let launcher = directory.join("callgrind");
     let script = format!(
-        "#!/bin/sh\nexec valgrind --tool=callgrind --callgrind-out-file=\"$0.%p\" '{}' \"$@\"\n",
+        "#!/bin/sh\nexec valgrind --tool=callgrind --compress-strings=no \
+         --callgrind-out-file=\"$0.%p\" '{}' \"$@\"\n",
         Binaries::get().proxy().display()
     );
     std::fs::write(&launcher, script)?;
@@ -105,28 +146,33 @@ async fn measure(directory: &Path) -> anyhow::Result<BTreeMap<String, RequestCou
     let native = maille::start(backend, "").await?;
     let mut counts = BTreeMap::new();
     for case in CASES {
-        let (mut instructions, mut calls) = (Vec::new(), Vec::new());
+        let (mut profiles, mut calls) = (Vec::new(), Vec::new());
         for pair in [&emulated.pair, &native.pair] {
             pair.wait_until_ready(&[case]).await?;
         }
         for _ in 0..ROUNDS {
-            instructions.push(count_instructions(&emulated.pair, case, directory).await?);
+            profiles.push(profile(&emulated.pair, case, directory).await?);
             calls.push(count_system_calls(&native.pair, case, directory).await?);
         }
         let medians = RequestCounts {
-            instructions: median(instructions).round(),
-            system_calls: (median(calls) * 100.0).round() / 100.0,
+            instructions: median(profiles.iter().map(|it| it.instructions)).round(),
+            allocations: round_to_hundredths(median(profiles.iter().map(|it| it.allocations))),
+            system_calls: round_to_hundredths(median(calls)),
         };
         counts.insert(case.name.to_owned(), medians);
     }
     Ok(counts)
 }
 
-async fn count_instructions(pair: &ProxyPair, case: Case, directory: &Path) -> anyhow::Result<f64> {
+fn round_to_hundredths(value: f64) -> f64 {
+    (value * 100.0).round() / 100.0
+}
+
+async fn profile(pair: &ProxyPair, case: Case, directory: &Path) -> anyhow::Result<Profile> {
     command_callgrind(pair, "zero").await?;
     let requests = pair.measure(case, LOAD_DURATION).await?.requests;
     command_callgrind(pair, "dump").await?;
-    let mut total = 0.0;
+    let mut total = Profile::default();
     for entry in std::fs::read_dir(directory)? {
         // A dump is named `callgrind.<pid>.<number>`.
         let path = entry?.path();
@@ -135,14 +181,16 @@ async fn count_instructions(pair: &ProxyPair, case: Case, directory: &Path) -> a
                 .ends_with(format!("callgrind.{pid}"))
         };
         if pair.pids.iter().any(is_dump_of) {
-            let dump = std::fs::read_to_string(&path)?;
-            let count = dump.lines().find_map(|line| line.strip_prefix("totals: "));
-            total += count.context("a dump has no totals")?.parse::<f64>()?;
+            total.add(&std::fs::read_to_string(&path)?)?;
             std::fs::remove_file(path)?;
         }
     }
-    ensure!(total > 0.0, "callgrind wrote no dump");
-    Ok(total / requests as f64)
+    ensure!(total.instructions > 0.0, "callgrind wrote no dump");
+    ensure!(total.allocations > 0.0, "no dump names {ALLOCATORS:?}");
+    Ok(Profile {
+        instructions: total.instructions / requests as f64,
+        allocations: total.allocations / requests as f64,
+    })
 }
 
 async fn command_callgrind(pair: &ProxyPair, command: &str) -> anyhow::Result<()> {

@@ -1,6 +1,6 @@
 //! Proxy benchmark: CPU time and latency of requests through sidecars over mTLS, alternating with a
-//! bare relay, Envoy and HAProxy in one run. It then counts instructions and system calls, and
-//! measures the optional features. Run it with `make bench ARGS=proxies`.
+//! bare relay, Envoy and HAProxy in one run. It then counts instructions, allocations and system
+//! calls, and measures the optional features. Run it with `make bench ARGS=proxies`.
 //!
 //! [`comparison`] lists the variables. `CASES` also accepts `counts` and `features`.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
