@@ -31,7 +31,21 @@ pub(in crate::commands) fn merge_previews(
         proxy.resources.sort_unstable();
         proxy.resources.dedup();
     };
-    merge(clients, |one| (&*one.node, &*one.kind), absorb)
+    let mut merged = Vec::<api::PreviewedClient>::new();
+    for client in merge(clients, |one| (&*one.node, &*one.kind), absorb) {
+        match merged.last_mut() {
+            // An agent may also have opened a stream in its client's name.
+            Some(last)
+                if client.kind != NATIVE_AGENT
+                    && last.node == client.node
+                    && last.kind == client.kind =>
+            {
+                absorb(last, client);
+            }
+            _ => merged.push(client),
+        }
+    }
+    merged
 }
 
 /// Returns the entries sorted by node. `node_and_kind` identifies an entry.
