@@ -146,7 +146,8 @@ async fn measure(directory: &Path) -> anyhow::Result<BTreeMap<String, RequestCou
     let native = maille::start(backend, "").await?;
     let mut counts = BTreeMap::new();
     for case in CASES {
-        let (mut profiles, mut calls) = (Vec::new(), Vec::new());
+        let mut profiles = Vec::new();
+        let mut calls = Vec::new();
         for pair in [&emulated.pair, &native.pair] {
             pair.wait_until_ready(&[case]).await?;
         }

@@ -99,4 +99,25 @@ mod tests {
         };
         assert_eq!(merge_streams(streams), [envoy, native]);
     }
+
+    #[test]
+    fn a_proxy_is_previewed_once_with_the_resources_of_all_its_streams() {
+        let stream = |node: &str, kind: &str, resources: &[u32]| api::PreviewedClient {
+            node: node.to_owned(),
+            kind: kind.to_owned(),
+            resources: resources.to_vec(),
+            ..Default::default()
+        };
+        let streams = vec![
+            stream("a/one", "envoy", &[1, 2]),
+            stream("a/two", "envoy", &[1]),
+            stream("a/one", NATIVE_AGENT, &[0]),
+            stream("a/one", "envoy", &[2, 3]),
+        ];
+        let expected = [
+            stream("a/one", "envoy", &[0, 1, 2, 3]),
+            stream("a/two", "envoy", &[1]),
+        ];
+        assert_eq!(merge_previews(streams), expected);
+    }
 }

@@ -28,7 +28,8 @@ fn check_variant(manifest: &str, dialect: Dialect, kind: TypeUrl, namespace: &st
         namespace,
         locality: "eu/b",
     };
-    let (scope, name) = (Scope::stable(dialect), "shop/web:81".into());
+    let scope = Scope::stable(dialect);
+    let name = "shop/web:81".into();
     let has_variant = |cache: &ResourceCache| {
         let published = cache.published();
         let shared = cache.get(scope, &published, kind, &name).unwrap();
