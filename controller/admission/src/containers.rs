@@ -18,6 +18,11 @@ const LIVENESS_PERIOD_SECONDS: u32 = 10;
 /// Five minutes. A restart closes all the pod's connections, and does not help a sidecar that is
 /// short of CPU. One that has crashed restarts without this probe.
 const LIVENESS_FAILURES: u32 = 30;
+/// Short, because a proxy restarts within seconds after a crash.
+const READINESS_PERIOD_SECONDS: u32 = 2;
+/// With the default of one second, a busy node would take pods out of their Services while they
+/// still serve, and so add to the load of the others.
+const READINESS_TIMEOUT_SECONDS: u32 = 5;
 /// The kubelet refreshes the token at 80 % of this. Only the first certificate needs a token.
 const TOKEN_SECONDS: u32 = 3_600;
 /// Ample for the key, the certificate and a large mesh's cached config. Counts as pod memory.
@@ -161,8 +166,7 @@ pub(super) fn proxy_container(
     let port = json!({"name": "maille-metrics", "containerPort": METRICS_PORT});
     set("ports", json!([port]));
     set("livenessProbe", liveness_probe());
-    // A short period, because it restarts within seconds after a crash.
-    set("readinessProbe", http_probe("/ready", 2));
+    set("readinessProbe", readiness_probe());
     let mut mounts = vec![
         json!({"name": IDENTITY_VOLUME, "mountPath": IDENTITY_PATH, "readOnly": true}),
         json!({"name": DATA_VOLUME, "mountPath": DATA_PATH}),
@@ -248,6 +252,12 @@ fn liveness_probe() -> Value {
     let mut probe = http_probe("/live", LIVENESS_PERIOD_SECONDS);
     probe["timeoutSeconds"] = json!(LIVENESS_PERIOD_SECONDS);
     probe["failureThreshold"] = json!(LIVENESS_FAILURES);
+    probe
+}
+
+fn readiness_probe() -> Value {
+    let mut probe = http_probe("/ready", READINESS_PERIOD_SECONDS);
+    probe["timeoutSeconds"] = json!(READINESS_TIMEOUT_SECONDS);
     probe
 }
 

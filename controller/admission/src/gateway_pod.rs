@@ -35,8 +35,6 @@ const GATEWAY_FIELDS: [&str; 4] = ["drainTimeout", "log", "logFormat", "workers"
 const DEFAULT_DRAIN_SECONDS: u64 = 30;
 /// Added to the drain timeout: the proxy keeps accepting for 5 s before it starts to drain.
 const GRACE_MARGIN_SECONDS: u64 = 10;
-/// A gateway under heavy load must not be removed for a slow probe.
-const PROBE_TIMEOUT_SECONDS: u32 = 5;
 
 impl GatewayPods for Injector {
     fn template(
@@ -56,7 +54,6 @@ impl GatewayPods for Injector {
         proxy["args"][0] = json!("gateway");
         // The probe's period delays `Programmed` and every step of a rollout.
         proxy["readinessProbe"]["periodSeconds"] = json!(1);
-        proxy["readinessProbe"]["timeoutSeconds"] = json!(PROBE_TIMEOUT_SECONDS);
         if let Some(fields) = proxy.as_object_mut() {
             fields.remove("restartPolicy");
         }
