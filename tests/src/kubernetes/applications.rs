@@ -15,8 +15,10 @@ const PORT: u16 = 8080;
 /// Builds a server's ServiceAccount, Deployment and Service (port 80), all with one name.
 pub fn server(name: &str, replicas: u32) -> Vec<Value> {
     let mut container = server_container();
+    // These pods request no CPU, so busy controllers delay them by seconds on a slow machine. If
+    // that failed the probe, the changing endpoints would keep the controllers busy.
     container["readinessProbe"] =
-        json!({"httpGet": {"path": "/", "port": "http"}, "periodSeconds": 1});
+        json!({"httpGet": {"path": "/", "port": "http"}, "periodSeconds": 1, "timeoutSeconds": 5});
     let service = json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
         "spec": {"selector": {"app": name}, "ports": [{"name": "http", "port": 80, "targetPort": "http"}]},

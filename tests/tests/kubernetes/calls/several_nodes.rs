@@ -79,7 +79,6 @@ fn policies(ports: &[u16]) -> Vec<Value> {
 fn workloads(namespace: &str, replicas: u32) -> Vec<Value> {
     let mut objects = server("api", replicas);
     let pod = &mut objects[1]["spec"]["template"]["spec"];
-    pod["containers"][0]["readinessProbe"]["timeoutSeconds"] = json!(5);
     let arguments = pod["containers"][0]["command"]
         .as_array_mut()
         .into_iter()

@@ -45,8 +45,6 @@ impl<'a> Shop<'a> {
         let probe = json!({"tcpSocket": {"port": 8080}, "periodSeconds": 1, "timeoutSeconds": 5});
         db["spec"]["containers"][0]["readinessProbe"] = probe;
         let mut objects = server("api", 2);
-        objects[1]["spec"]["template"]["spec"]["containers"][0]["readinessProbe"]["timeoutSeconds"] =
-            json!(5);
         objects.extend([db, server_pod("idle")]);
         cluster.apply_in(SHOP, objects).await?;
         cluster
